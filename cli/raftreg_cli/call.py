@@ -20,6 +20,7 @@ import msgspec
 from click.core import ParameterSource
 
 from raftreg.client.access.client_file import ClientFile
+from raftreg.client.access.contexts import Context
 from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.client.api import RegistryClient
@@ -29,6 +30,7 @@ from raftreg.config import token_in
 from raftreg.errors import Forbidden
 from raftreg.runtime.clock import SystemClock
 from raftreg_cli import imports
+from raftreg_cli.contexts.remote import RemoteClient, follow
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained, warn_of_old_copy
 from raftreg_cli.listener import check_listener
@@ -77,7 +79,7 @@ class Call(msgspec.Struct, frozen=True):
         addresses: The addresses that were given.
         connect: Creates a client for other addresses, with the same time limit and given token.
         tls: Options for HTTPS, from the command line and the environment.
-        file: See `Target.file`.
+        file, context: See `Target`.
     """
 
     client: RegistryClient
@@ -86,6 +88,7 @@ class Call(msgspec.Struct, frozen=True):
     connect: Connect
     tls: TlsOptions = TlsOptions(enabled=False)
     file: ClientFile | None = None
+    context: Context | None = None
 
     @property
     def where(self) -> str:
@@ -287,12 +290,14 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
         target = find(addresses or None)
         servers, tls = tuple(target.addresses), client_tls(target.tls)
         context.meta["raftreg.target"] = target.file, is_local
+        remote = target.context if target.context and target.context.file().is_of_person else None
+        context.meta["raftreg.context"] = remote and remote.name
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
         )
 
         def connect(addresses: Sequence[str], /, *, tls: ClientTls = tls) -> RegistryClient:
-            return RegistryClient(
+            return (RemoteClient if remote else RegistryClient)(
                 msgspec.structs.replace(find(addresses), tls=tls),
                 timeout_s=timeout_s,
                 clock=SystemClock(),
@@ -301,14 +306,18 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
             )
 
         async def connected() -> int | None:
-            if not patient:
-                await check_listener(servers, min(timeout_s, CONNECT_S_MAX), tls)
+            limit_s = min(timeout_s, CONNECT_S_MAX)
+            reached = servers[0] if patient else await check_listener(servers, limit_s, tls)
             async with (
                 connect(servers) as client,
                 explained(client, context.meta, has_token=bool(target.token())),
             ):
                 assert isinstance(target.tls, TlsOptions)
-                call = Call(client, output, servers, connect, target.tls, target.file)
+                if remote and remote.directory and target.file and not addresses:
+                    await follow(client, remote.directory, reached)
+                call = Call(
+                    client, output, servers, connect, target.tls, target.file, target.context
+                )
                 return await command(call, *args, **options)
 
         stays = name in imports.LONG_RUNNING and imports.are_running()

@@ -68,15 +68,17 @@ def confirm(harm: str) -> None:
     Raises:
         NotConfirmed: The answer was no, or there is no terminal.
     """
-    if click.get_current_context().meta[_ACCEPTED]:
+    meta = click.get_current_context().meta
+    if meta[_ACCEPTED]:
         return
+    where = printable(f" in context {name}") if (name := meta.get("raftreg.context")) else ""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise NotConfirmed(f"{harm}\nNothing was changed. To go on, add --yes.")
+        raise NotConfirmed(f"{harm}\nNothing was changed{where}. To go on, add --yes.")
     lines = "\n".join(map(printable, harm.splitlines()))
     with ExitStack() as stack:
         # asyncio's handler of Ctrl-C only cancels the task, which the question blocks.
         with suppress(ValueError):  # only the main thread has handlers
             former = signal.signal(signal.SIGINT, signal.default_int_handler)
             stack.callback(signal.signal, signal.SIGINT, former)
-        if not click.confirm(f"{lines}\nGo on?", err=True):
+        if not click.confirm(f"{lines}\nGo on{where}?", err=True):
             raise NotConfirmed("nothing was changed")

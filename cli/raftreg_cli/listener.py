@@ -32,8 +32,8 @@ _STATUS_BYTES: Final = len(b"HTTP/1.1 200")
 
 async def check_listener(
     addresses: Sequence[str], limit_s: float, tls: ClientTls | None = None
-) -> None:
-    """Connect to each address until one accepts the connection.
+) -> str:
+    """Connect to each address until one accepts the connection, and return that address.
 
     A HEAD request is sent by HTTPS, since a server may refuse the client's certificate only then,
     and to the default ports of other protocols.
@@ -54,12 +54,13 @@ async def check_listener(
     for address in addresses:
         problem = await _problem(base_url(address, tls=tls.enabled), limit_s, tls)
         if problem is None:
-            return
+            return address
         problems.append(problem)
     if problems:
         kinds = {type(problem) for problem in problems}
         kind = next((each for each in (TlsFailed, NotHttp) if each in kinds), Unreachable)
         raise kind("; ".join(problem.message for problem in problems))
+    return ""
 
 
 async def _problem(base: str, limit_s: float, tls: ClientTls) -> Unreachable | None:

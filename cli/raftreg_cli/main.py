@@ -37,6 +37,7 @@ COMMANDS = {
     "completion": "raftreg_cli.commands.completion:completion",
     "config": "raftreg_cli.config.entry:config",
     "containers": "raftreg_cli.containers.command:containers",
+    "context": "raftreg_cli.contexts.command:context",
     "datacenter": "raftreg_cli.datacenters.command:datacenter",
     "demo": "raftreg_cli.demo.command:demo",
     "dev": "raftreg_cli.processes.serve:dev",
@@ -109,8 +110,8 @@ EXIT_CODES = {
     130: "interrupted",
 }
 _EPILOG = """\
-Commands connect to their own host, or to the address in --http-addr or RAFTREG_HTTP_ADDR. They
-read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json.
+Commands connect to their own host, to the current context, or to the address in --http-addr or
+RAFTREG_HTTP_ADDR. They read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json.
 
 For HTTPS they have --ca-file, --ca-path, --client-cert, --client-key and --tls-server-name, and
 read the variables that Consul's commands read."""
@@ -329,6 +330,8 @@ def _unreachable_hint(error: Unreachable, file: ClientFile | None) -> str:
             f"The {role} of this host does not answer. Read its log, and start it; with systemd: "
             f"`journalctl -u raftreg-{role}`, `sudo systemctl start raftreg-{role}`."
         )
+    if file and file.is_of_person:
+        return "`raftreg context` lists your clusters. If all servers were replaced, join anew."
     return (
         "Is an agent or server running there? Say where with --http-addr HOST:PORT or "
         "RAFTREG_HTTP_ADDR; `raftreg dev` starts one to try."

@@ -60,6 +60,7 @@ GROUPS: Final = {
     },
     "Control access": {
         "grant": "Let a user of this host act as a service",
+        "context": "List and select the clusters that this user has joined",
         "token": "Print the token that this user's commands send",
         "login": "Exchange the JWT of a job, pod or CI run for a token",
         "logout": "Delete the token of a login",

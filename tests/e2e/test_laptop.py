@@ -34,23 +34,26 @@ $ cat app.log
 $ raftreg dev 2> dev.log &
 $ cat dev.log
 …
-  export RAFTREG_HTTP_ADDR=127.0.0.1:8500
+  export RAFTREG_CONTEXT=dev
 …
 $ raftreg kv get where   # exit code 2
 Error: two registries could be meant, so nothing was sent. Choose one:
-  `raftreg dev`: export RAFTREG_HTTP_ADDR=127.0.0.1:8500
-  the cluster that you have joined, at https://127.0.0.1:8501: export RAFTREG_DIR=…/.config/raftreg
+  `raftreg dev`: raftreg context use dev
+  the cluster that you have joined, at https://127.0.0.1:8501: raftreg context use dc1
 $ cat app.log
 …
 …can't register app, and keeps trying: two registries could be meant…
 …
-$ export RAFTREG_HTTP_ADDR=127.0.0.1:8500
+$ export RAFTREG_CONTEXT=dev
 $ curl -s 127.0.0.1:8500/v1/agent/services
 {}
 $ raftreg kv put where dev
-$ RAFTREG_HTTP_ADDR= RAFTREG_DIR=~/.config/raftreg raftreg kv get where
+$ RAFTREG_CONTEXT= RAFTREG_DIR=~/.config/raftreg raftreg kv get where
 production
-$ kill $!; wait $!; unset RAFTREG_HTTP_ADDR
+$ RAFTREG_CONTEXT=dc1 raftreg kv put greeting hello
+Writing to context dc1.
+Wrote 5 bytes to greeting.
+$ kill $!; wait $!; unset RAFTREG_CONTEXT
 $ raftreg kv get where
 production
 ```

@@ -4,14 +4,18 @@ import functools
 import shlex
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
-from raftreg.client.access import client_file
+from raftreg.client.access import client_file, contexts
+from raftreg.client.access.defaults import find_target
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
+from raftreg.errors import ConfigurationError
 from raftreg.schema.access.joining import Word, parse_word, read_word
 from raftreg.wording import counted
 from raftreg_cli.call import with_output
@@ -149,12 +153,16 @@ def init(
     show_default=True,
     help="Timeout for reaching a server.",
 )
+@click.option(
+    "--context", metavar="NAME", help="Name of a person's context.  [default: the datacenter]"
+)
 @_host_options
 @harmless
 def join(
     directory: Path | None,
     chosen: Values,
     invitation: str,
+    context: str | None,
     timeout_s: float,
     dry_run: bool,
     output: Output,
@@ -165,15 +173,19 @@ def join(
     process list. The command writes /etc/raftreg, starts the systemd unit, and waits until the host
     works. A second run changes nothing, unless the host has lost its tokens.
 
-    An invitation for a person needs no root, and writes only ~/.config/raftreg.
+    An invitation for a person needs no root, and makes a context below ~/.config/raftreg. Only the
+    first one becomes current by itself; see `raftreg context`.
     """
     is_piped = invitation == "-"
     word = read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
     joining.refuse_datacenter(word)
+    if context is not None and (directory or not word.user):
+        raise click.UsageError("--context is for people, and excludes --dir and RAFTREG_DIR")
     if word.user:
         if chosen:
             raise click.UsageError("--node, --bind and --set are for hosts, not for people")
-        _join_person(Person(directory), word, timeout_s, output, dry_run=dry_run)
+        person = Person(directory) if directory else Person.invited(word, context)
+        _join_person(person, word, timeout_s, output, dry_run=dry_run)
         return
     layout = _layout(directory, writes=not dry_run)
     host = _host(layout, Role.SERVER if word.server else Role.AGENT, chosen)
@@ -195,14 +207,25 @@ def _join_person(
         _show_files(output, process.run(person.preview(word, timeout_s)))
         return
     datacenter, place = process.run(person.join(word, timeout_s)).datacenter, person.directory
-    lines = (
-        f"{printable(word.user)} has joined {datacenter}. Commands and Python clients of this "
-        "user now call its servers.",
-        f"The files are in {place}."
-        if place == client_file.user_directory()
-        else _how_to_find(place),
+    if not person.name:
+        usage = _how_to_find(place)
+    elif person.name == _current_name():
+        usage = f"Commands and Python clients of this user now call it, as context {person.name}."
+    else:
+        usage = f"Its context is not the current one. Select it: raftreg context use {person.name}"
+    shape = {"user": word.user, "datacenter": datacenter, "dir": str(place), "context": person.name}
+    show(
+        output,
+        shape,
+        f"{printable(word.user)} has joined {datacenter}. The files are in {place}.\n{usage}",
     )
-    show(output, {"user": word.user, "datacenter": datacenter, "dir": str(place)}, "\n".join(lines))
+
+
+def _current_name() -> str:
+    """Return the name of the context that commands use; "" if they use none, or are refused."""
+    with suppress(ConfigurationError):
+        return found.name if (found := find_target(is_command=True).context) else ""
+    return ""
 
 
 @click.command()
@@ -219,13 +242,23 @@ def leave(force: bool, directory: Path | None, output: Output) -> None:
 
     A server also leaves Raft, unless the others would lose their quorum. Its data is moved aside,
     and service definitions stay. A copy of a host is only cleaned up. A person who has joined gives
-    up the own token instead.
+    up the token of the current context instead.
     """
-    if (person := Person(directory)).has_joined:
+    is_typed = (
+        click.get_current_context().get_parameter_source("directory") is ParameterSource.COMMANDLINE
+    )
+    current = None if is_typed else contexts.current()
+    if current and not current.directory:
+        raise ConfigurationError("the current context is dev, which can't be left: select another")
+    place = current.directory if current else directory
+    if place and (person := Person(place)).has_joined:
         process.run(person.leave(force=force))
-        fate = "still valid" if force else "revoked"
-        show(output, {"changed": True}, f"Your token is {fate}, and its files are deleted.")
+        fate, name = "still valid" if force else "revoked", person.name or person.directory
+        text = f"You have left {name}. Your token is {fate}, and its files are deleted."
+        show(output, {"changed": True, "context": person.name}, text)
         return
+    if current and place != client_file.host_directory():
+        raise ConfigurationError(f"`raftreg join` did not write the files in {place}: delete them")
     layout = _layout(directory)
     if not layout.claimed:
         text = f"Nothing to do: no host was set up in {layout.config} by `raftreg init` or `join`."

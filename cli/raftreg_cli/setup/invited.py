@@ -99,7 +99,8 @@ class Inviter:
         async with await self.client() as client:
             welcome: Welcome = (await client.request("PUT", JOIN_PATH, json=body)).json(Welcome)
         further = () if word.is_exclusive else welcome.https
-        https = tuple(dict.fromkeys((*word.addresses, *further)))
+        first = () if further and node is None else word.addresses  # a person follows the servers
+        https = tuple(dict.fromkeys((*first, *further)))
         files = dict(welcome.files)
         if not is_known(files[HTTPS_CA], word.ca_sha256):
             files[HTTPS_CA] = replaces(word.ca_sha256) + files[HTTPS_CA]

@@ -19,6 +19,8 @@ SERVER_TOKEN: Final = "management-token"
 AGENT_TOKEN: Final = "host-token"
 PERSON_TOKEN: Final = "token"
 TOKENS: Final = "tokens"
+#: The folder with the contexts, in the directory of a user.
+CONTEXTS: Final = "contexts"
 _DATA: Final = Path("/var/lib/raftreg")
 
 
@@ -83,7 +85,21 @@ class ClientFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 def host_directory() -> Path:
     """Return the directory with the files of this host."""
-    return Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY)
+    return _followed(Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY))
+
+
+@functools.cache  # `raftreg context use` changes the link, but not the registry of a process
+def _followed(directory: Path) -> Path:
+    return directory / CONTEXTS / name if (name := linked_name(directory)) else directory
+
+
+def linked_name(directory: Path) -> str:
+    """Return the name of the context to which `client.toml` in a directory links; "" if none."""
+    try:
+        target = (directory / NAME).readlink().parent
+    except OSError:
+        return ""
+    return target.name if target.parent == Path(CONTEXTS) else ""
 
 
 def data_directory(directory: Path) -> Path:

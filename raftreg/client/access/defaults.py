@@ -1,11 +1,10 @@
 """Finds address, CA and token for commands, sidecars and Python clients.
 
-The order is: arguments, variables, the `client.toml` of the user, and that of the host.
+The order is: arguments, variables, the `client.toml` of the context, and that of the host.
 Clients that are given no address all use one registry, or are refused (ADR 68).
 """
 
 import os
-import shlex
 from collections.abc import Sequence
 from ssl import SSLContext
 from typing import Final
@@ -13,13 +12,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftreg.client.access import contexts
 from raftreg.client.access.client_file import (
     DIRECTORY_VARIABLE,
     ClientFile,
     host_directory,
     read_client_file,
-    user_directory,
 )
+from raftreg.client.access.contexts import CONTEXT_VARIABLE, DEV, HOST, LOCAL_ADDRESS, Context
 from raftreg.client.access.dev_lock import is_dev_running
 from raftreg.client.access.tokens import TokenFile, TokenSource, token_source
 from raftreg.client.retry import base_url
@@ -29,7 +29,6 @@ from raftreg.errors import ConfigurationError
 #: The first variable that is set wins.
 ADDRESS_VARIABLES: Final = ("RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR")
 LOCAL_AGENT: Final = "127.0.0.1"  #: port 8500, or 8501 for HTTPS
-_CHOOSE_LOCAL: Final = f"export {ADDRESS_VARIABLES[0]}={LOCAL_AGENT}:8500"
 
 
 class Target(Struct, frozen=True):
@@ -37,12 +36,14 @@ class Target(Struct, frozen=True):
 
     Attributes:
         file: The file that decides about the token; None if none does.
+        context: The current context, if the addresses lead there; None for `is_local`.
     """
 
     addresses: Sequence[str]
     tls: SSLContext | TlsOptions | ClientTls
     token: TokenSource
     file: ClientFile | None = None
+    context: Context | None = None
 
 
 def find_target(
@@ -66,76 +67,106 @@ def find_target(
             Otherwise the file counts only for its own addresses.
 
     Raises:
-        ConfigurationError: An address, a variable or a file is invalid. Or no address is
-            given, and the client might use another registry than the other clients of this user.
+        ConfigurationError: An address, a variable, a context or a file is invalid. Or the client
+            might use another registry than the other clients of this user.
     """
     tls = TlsOptions.from_environment() if tls is None else tls
     source = token_source(token, token_file)
     given = _listed(addresses)
+    if addresses is not None and token is not None and not is_command:
+        return Target(given or [], tls, source or str)
+    is_plain = isinstance(tls, TlsOptions) and not tls.enabled  # else no file gives the address
+    context = _context(given, tls=not is_plain)
     if given is None:
-        is_plain = isinstance(tls, TlsOptions) and not tls.enabled  # else no file gives the address
-        _require_one_registry(_files(is_local=False), is_local=is_local or not is_plain)
-    if not isinstance(tls, TlsOptions) or (
-        given is not None and token is not None and not is_command
-    ):
+        _require_one_registry(context, is_local=is_local or not is_plain)
+    if not isinstance(tls, TlsOptions) or (given and token is not None and not is_command):
         return Target([LOCAL_AGENT] if given is None else given, tls, source or str)
-    files = _files(is_local=is_local)
+    files = _files(context, is_local=is_local)
     if given is None:
         default = f"{LOCAL_AGENT}:{8501 if tls.enabled else 8500}"
         given = _split(default if tls.enabled else files[0].http_addr or default)
     elif _is_by_localhost(_urls(given, tls=tls.enabled), files[-1]):
         given = [files[-1].http_addr]  # another user could listen at ::1
     urls = _urls(given, tls=tls.enabled)
-    own = next(
-        (f for f in files if f.http_addr and set() < urls <= _urls(_split(f.http_addr))), None
-    )
+    own = next((f for f in files if f.http_addr and set() < urls <= _urls_of(f)), None)
     file = own or (files[0] if is_command else ClientFile())
-    has_ca = (
-        bool(file.ca_file) and tls.verify and not (tls.ca_file or tls.ca_path or tls.server_name)
-    )
+    same = ("", own.ca_file, own.tls_server_name) if own else ("",)  # variables may repeat them
+    is_other = tls.ca_path or tls.ca_file not in same or tls.server_name not in same
+    has_ca = bool(file.ca_file) and tls.verify and not is_other
     if has_ca:
         tls = replace(tls, ca_file=file.present_ca_file(), server_name=file.tls_server_name)
-    if source or not all(has_ca if url.startswith("https:") else own for url in urls):
-        return Target(given, tls, source or str)
-    return Target(given, tls, TokenFile(file.present_token_file), file)
+    is_trusted = all(has_ca if url.startswith("https:") else own for url in urls)
+    leads_there = urls <= _urls_of(files[0]) or (is_trusted and file is files[0])
+    context = context if leads_there and not is_local else None
+    if source or not is_trusted:
+        return Target(given, tls, source or str, context=context)
+    return Target(given, tls, TokenFile(file.present_token_file), file, context)
 
 
-def _require_one_registry(files: Sequence[ClientFile], *, is_local: bool) -> None:
+def _context(given: Sequence[str] | None, *, tls: bool) -> Context | None:
+    """Return the current context. With an address, a stored name may be invalid.
+
+    Raises:
+        ConfigurationError: See `contexts.current`. Or a variable has another registry's address.
+    """
+    is_named = bool(os.environ.get(CONTEXT_VARIABLE))
+    try:
+        context = contexts.current()
+    except ConfigurationError:
+        if given is None or is_named:
+            raise
+        return None
+    is_twice = is_named and given == _listed(None)
+    if context and given and is_twice and not _urls(given, tls=tls) <= _urls_of(context.file()):
+        raise contexts.variables_conflict(next(filter(os.environ.get, ADDRESS_VARIABLES)))
+    return context
+
+
+def _require_one_registry(context: Context | None, *, is_local: bool) -> None:
     """Raise `ConfigurationError` unless there is one default, with an agent if that is needed."""
     if (named := os.environ.get(DIRECTORY_VARIABLE)) and not host_directory().is_dir():
-        raise ConfigurationError(f"{DIRECTORY_VARIABLE}: there is no directory {named!r}")
+        raise ConfigurationError(
+            f"{DIRECTORY_VARIABLE}: there is no directory '{host_directory()}'"
+        )
+    if context is None:
+        return
+    files = _files(context)
     own, host = files[0], files[-1]
     is_beside_host = own is not host
-    if is_beside_host and host.http_addr:
-        if own.shares_cluster(host):
-            return
-        choice = f"export {DIRECTORY_VARIABLE}={shlex.quote(str(host_directory()))}"
-        raise _ambiguous(own, f"the cluster of this host, at {host.http_addr}", choice)
-    if is_beside_host and is_dev_running():
-        raise _ambiguous(own, "`raftreg dev`", _CHOOSE_LOCAL)
+    if is_beside_host and host.http_addr and own.shares_cluster(host):
+        return
+    if context.cause == "default" and (host.http_addr or is_dev_running()):
+        other = (
+            f"the cluster of this host, at {host.http_addr}" if host.http_addr else "`raftreg dev`"
+        )
+        raise ConfigurationError(
+            "two registries could be meant, so nothing was sent. Choose one:\n"
+            f"  {other}: raftreg context use {HOST if host.http_addr else DEV}\n"
+            f"  the cluster that you have joined, at {own.http_addr}: "
+            f"raftreg context use {context.name}"
+        )
     if is_local and (is_beside_host or own.is_of_person):
+        local = HOST if is_beside_host and host.http_addr else DEV
         raise ConfigurationError(
             f"this needs an agent on this machine, but you have joined the cluster at "
             f"{own.http_addr} as a person, without one. Nothing was sent.\n"
-            f"To use a local agent or `raftreg dev` for everything: {_CHOOSE_LOCAL}"
+            "To use a local agent or `raftreg dev` for everything: "
+            + (f"unset {DIRECTORY_VARIABLE}; " if named else "")
+            + f"export {CONTEXT_VARIABLE}={local}"
         )
 
 
-def _ambiguous(own: ClientFile, other: str, choice: str) -> ConfigurationError:
-    return ConfigurationError(
-        "two registries could be meant, so nothing was sent. Choose one:\n"
-        f"  {other}: {choice}\n"
-        f"  the cluster that you have joined, at {own.http_addr}: "
-        f"export {DIRECTORY_VARIABLE}={shlex.quote(str(user_directory()))}"
+def _files(context: Context | None, *, is_local: bool = False) -> list[ClientFile]:
+    """Return the file of a person if one counts, and the local one, which may be empty."""
+    if context and context.directory in (None, host_directory()):
+        return [context.file()]
+    return (
+        [context.file(), read_client_file()] if context and not is_local else [read_client_file()]
     )
 
 
-def _files(*, is_local: bool) -> list[ClientFile]:
-    """Return the file of the user if it counts, and that of the host, which may be empty."""
-    if is_local or os.environ.get(DIRECTORY_VARIABLE):
-        return [read_client_file()]
-    own = read_client_file(user_directory())
-    return [own, read_client_file()] if own.http_addr else [read_client_file()]
+def _urls_of(file: ClientFile) -> set[str]:
+    return _urls(_split(file.http_addr or LOCAL_ADDRESS))
 
 
 def _is_by_localhost(urls: set[str], host: ClientFile) -> bool:

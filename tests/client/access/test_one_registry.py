@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -12,7 +11,7 @@ from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 import pytest
 from click.testing import CliRunner
 
-from raftreg.client.access import client_file
+from raftreg.client.access import client_file, contexts
 from raftreg.client.access.defaults import find_target
 from raftreg.client.access.dev_lock import dev_lock
 from raftreg.client.api import RegistryClient
@@ -95,8 +94,8 @@ def refusal(clients):
 
 def choose(monkeypatch, text, registry):
     """Do what the line of a refusal says that names a registry."""
-    (word,) = shlex.split(re.search(f"{re.escape(registry)}.*: export (.*)", text)[1])
-    monkeypatch.setenv(*word.split("="))
+    name = re.search(rf"{re.escape(registry)}.*(context use |RAFTREG_CONTEXT=)(\w+)", text)[2]
+    monkeypatch.setenv("RAFTREG_CONTEXT", name)
 
 
 def test_a_laptop_calls_its_cluster_and_no_agent(person, monkeypatch):
@@ -114,10 +113,12 @@ def test_own_tls_does_not_lead_from_the_cluster_to_a_local_agent(person):
 
 
 @pytest.mark.system
-def test_dev_alone_needs_no_choice_until_the_user_joins():
+def test_a_program_keeps_dev_when_the_user_joins_and_a_new_one_needs_a_choice():
     with dev():
         assert used(ANY + WITH_AGENT) == {(DEV, "")}
         write(client_file.user_directory(), SERVERS, "token")
+        assert used(ANY + WITH_AGENT) == {(DEV, "")}
+        contexts.stored.cache_clear()
         assert "two registries" in refusal(ANY + WITH_AGENT)
 
 

@@ -1,0 +1,1 @@
+"""Contexts: the clusters that a user has joined, and the choice among them."""
