@@ -8,7 +8,7 @@ from random import SystemRandom
 import click
 import structlog
 
-from raftreg.client.access.client_file import read_client_file, user_directory
+from raftreg.client.access import contexts
 from raftreg.client.access.dev_lock import dev_lock
 from raftreg.config import HTTP_PORT_DEFAULT, DevSettings, ServerSettings, join_host_port
 from raftreg.config.processes import DEV_DIRECTORY_SUFFIX, local_host
@@ -62,7 +62,7 @@ async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = 
 def welcome(settings: ServerSettings) -> str:
     """Return the first message of `raftreg dev`: its addresses, and commands to copy and try."""
     http = settings.local_http
-    has_cluster = read_client_file(user_directory()).http_addr
+    has_cluster = bool(contexts.joined())
     where = "" if has_cluster or http == _DEFAULT_HTTP else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
@@ -77,7 +77,8 @@ def welcome(settings: ServerSettings) -> str:
         name = f"web.service.{settings.dns.domain}"
         commands.insert(3, f"dig @{host} -p {settings.dns_port} {name} SRV")
     if has_cluster:  # programs, too, must be told which of the two registries is meant
-        commands.insert(0, f"export RAFTREG_HTTP_ADDR={http}")
+        choice = "RAFTREG_CONTEXT=dev" if http == _DEFAULT_HTTP else f"RAFTREG_HTTP_ADDR={http}"
+        commands.insert(0, f"export {choice}")
     steps = "\n".join(f"  {command}" for command in commands)
     page = f"{http if '://' in http else f'http://{http}'}/ui/"
     return f"\n{ready}\nOpen {page} in a browser. Now try, in another terminal:\n{steps}\n"

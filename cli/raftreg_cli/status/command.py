@@ -55,7 +55,9 @@ async def status(call: Call) -> int:
     verdict, *rest = (printable(with_sudo(line, call.file)) for line in status_report.lines(seen))
     if coloured():
         verdict = click.style(verdict, fg="red" if code else "green", bold=True)
-    call.show(status_report.shape(seen), "\n".join((verdict, *rest)))
+    name = call.context.name if call.context else None
+    rest += [printable(f"Context   {name}")] if name else []
+    call.show(status_report.shape(seen) | {"context": name}, "\n".join((verdict, *rest)))
     return code
 
 
