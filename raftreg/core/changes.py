@@ -66,13 +66,20 @@ def action_of(old: object, new: object) -> Action:
 
 
 class Note(msgspec.Struct, frozen=True):
-    """A change of which the history keeps only names, since its row may have secrets."""
+    """A change of which the history keeps no former row, since that may have secrets.
+
+    Attributes:
+        rows: The old and the new row, for `raftreg.core.history.row_diff`; None if missing.
+        names: Names of the policies and roles that these rows link to, by id.
+    """
 
     kind: str
     action: Action
     name: str = ""
     detail: str = ""
     service: str = ""
+    rows: tuple[Any, Any] = (None, None)
+    names: dict[str, str] = {}
 
 
 class DeletedTree(msgspec.Struct, frozen=True):

@@ -209,8 +209,9 @@ def _write_all(
         kind, name = change.key
         changes.topics["config", kind] = changes.topics["config-entry", f"{kind}/{name}"] = None
         if kind in KINDS:  # the others are the servers' own
-            action = action_of(change.old, row)
-            changes.replaced.append(Note("config", action, f"{kind}/{name}", service=name))
+            pair = change.old, row
+            note = Note("config", action_of(*pair), f"{kind}/{name}", service=name, rows=pair)
+            changes.replaced.append(note)
         yield
     table.sources.validated.update(
         name for (kind, name), row in rows.items() if row and kind == SERVICE_INTENTIONS

@@ -8,13 +8,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Literal, get_args
 
 import msgspec
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.changes import Action, Cause, Caused, DeletedTree, Note, Replaced, action_of
 from raftreg.core.history.causes import Removals
 from raftreg.core.history.origin import Actor, Origin
+from raftreg.core.history.row_diff import Changed, diff_of
 from raftreg.core.history.why import address_of, check_text
 from raftreg.core.kv.reserved_keys import is_reserved
 from raftreg.core.limits.sizes import without_tags
@@ -51,6 +52,7 @@ class Record(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
         fails: The check got a new status, which is not passing.
         cause: None if there is none, or if it follows from `actor` or `tree`.
         former_address: Host and port of an instance, if the change has replaced them.
+        differences, is_cut: See `diff_of`.
     """
 
     index: int
@@ -68,6 +70,8 @@ class Record(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     fails: bool = False
     cause: Cause | None = None
     former_address: str = ""
+    differences: tuple[Changed, ...] = ()
+    is_cut: bool = False
 
     @property
     def place(self) -> Place:
@@ -100,8 +104,9 @@ def _records(
     origin = replace(origin, actor=actors.get("", origin.actor))
     position = 0
     for part, record, former in _other_records(origin.actor, actors, others) if others else ():
-        record.index, record.position, record.time_ms = index, position, origin.time_ms
-        yield part, record, former
+        if record is not None:
+            record.index, record.position, record.time_ms = index, position, origin.time_ms
+            yield part, record, former
         position += 1
     for prefix, entries in trees.items():
         tree = (len(prefix), position, len(entries))
@@ -167,12 +172,19 @@ def _key_record(
 
 def _other_records(
     actor: Actor, actors: dict[str, Actor], changes: list[_Other]
-) -> Iterator[tuple[Part, Record, bytes]]:
-    """Yield the records that are not about keys, without place and time."""
+) -> Iterator[tuple[Part, Record | None, bytes]]:
+    """Yield the records that are not about keys, without place and time.
+
+    None stands for a write without a change. It takes a position, as it does on servers of 0.5.
+    """
     removals = Removals(each[0] for each, _ in changes if isinstance(each, tuple) and not each[1])
     for each, cause in changes:
         if isinstance(each, Note):
-            yield "other", Record(0, 0, 0, actor, **asdict(each), cause=cause), b""
+            record = Record(0, 0, 0, actor, each.kind, each.action, each.name, detail=each.detail)
+            record.service, record.cause = each.service, cause
+            if diff := diff_of(each):
+                record.differences, record.is_cut = diff
+            yield "other", record if diff else None, b""
         else:
             for record, former in _catalog_records(actor, actors, *each):
                 record.cause = cause

@@ -8,6 +8,8 @@ from raftreg.core.access.records import AclToken
 
 #: In place of an accessor: any token may have been used, at an agent that reports no uses.
 ANY_TOKEN: Final = "*"
+#: The secret in `AuthMethod.config`, in any letter case.
+REVIEWER: Final = "ServiceAccountJWT"
 
 
 class AuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -39,7 +39,7 @@ def write_method(state: State, command: AuthMethodSet, changes: Changes) -> str 
         return writes.invalid("the Type field of an Auth Method is immutable")
     new = replace(new, name=(old or new).name, revision=state.index)
     state.logins.put_method(writes.indexed(new, old, state.index))
-    changes.replaced.append(Note("auth-method", action_of(old, new), new.name))
+    changes.replaced.append(Note("auth-method", action_of(old, new), new.name, rows=(old, new)))
     return new.name
 
 
@@ -56,7 +56,7 @@ def delete_method(state: State, command: AuthMethodDelete, changes: Changes) -> 
     if len(batch) == writes.DELETED_TOGETHER_MAX:
         return False
     state.logins.remove_method(method.name)
-    changes.replaced.append(Note("auth-method", "deleted", method.name))
+    changes.replaced.append(Note("auth-method", "deleted", method.name, rows=(method, None)))
     return True
 
 
@@ -91,9 +91,9 @@ def _rule_changed(
     method = state.logins.method(rule.method)
     assert method is not None
     state.logins.put_method(replace(method, revision=state.index))
-    action = action_of(old, state.logins.rules.get(rule.id))
+    rows = old, state.logins.rules.get(rule.id)
     detail = f"{method.name}: {rule.bind_type} {rule.bind_name}"
-    changes.replaced.append(Note("binding-rule", action, rule.id, detail))
+    changes.replaced.append(Note("binding-rule", action_of(*rows), rule.id, detail, rows=rows))
 
 
 def login_refusal(state: State, command: Login) -> Refused | None:

@@ -6,7 +6,7 @@ from typing import Any, Final, TypedDict
 import msgspec
 from yarl import URL
 
-from raftreg.core.login.records import AuthMethod
+from raftreg.core.login.records import REVIEWER, AuthMethod
 from raftreg.core.results import quoted
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
@@ -15,7 +15,6 @@ from raftreg.schema.bodies import convert
 
 #: Items in each list or map of a configuration, and keys that one login tries.
 ITEMS_MAX: Final = 64
-REVIEWER: Final = "ServiceAccountJWT"
 #: Only asymmetric ones: with HS256, anybody who has the public key could sign.
 _ALGORITHMS: Final = (
     *(f"{kind}{bits}" for kind in ("RS", "PS", "ES") for bits in (256, 384, 512)),

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 import msgspec
 
 from raftreg.core.config.entries.common import DURATION
-from raftreg.core.login.records import AuthMethod, BindingRule
+from raftreg.core.login.records import REVIEWER, AuthMethod, BindingRule
 from raftreg.core.login.table import LoginTable
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
@@ -20,7 +20,7 @@ from raftreg.schema.fields import Unlisted, fold, seconds
 from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, short_text
 from raftreg.server.access.json import HIDDEN, TemplateVariablesJson
 from raftreg.server.login.binding import check_rule
-from raftreg.server.login.configs import REVIEWER, config_of
+from raftreg.server.login.configs import config_of
 
 META_BYTES_MAX: Final = 1024
 _NAME_CHARS_MAX: Final = 256

@@ -7,13 +7,13 @@ from contextlib import suppress
 import msgspec
 
 from raftreg.config.certificate_ends import last_end_s
-from raftreg.core.login.records import AuthMethod
+from raftreg.core.login.records import REVIEWER, AuthMethod
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.problems import Found, Problem
 from raftreg.problems.thresholds import expiry
 from raftreg.server.login.binding import ignored_variable
-from raftreg.server.login.configs import REVIEWER, KubernetesConfig, config_of, ignored_ca
+from raftreg.server.login.configs import KubernetesConfig, config_of, ignored_ca
 from raftreg.server.problems.rule import Moment
 
 
