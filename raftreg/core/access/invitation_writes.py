@@ -45,7 +45,8 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
             return Refused("too_many", f"{text}, and revoke some", 400)
         del rows[oldest]
     rows[new.id] = new
-    changes.replaced.append(Note("invitation", "created", new.id))
+    names = state.acl.linked_names(new)
+    changes.replaced.append(Note("invitation", "created", new.id, rows=(None, new), names=names))
     return new.id
 
 
@@ -61,8 +62,8 @@ def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
     """End an invitation, and the token of its person; return False if it is unknown."""
     row = state.invitations.get(command.id)
     if row is not None:
-        state.invitations[row.id] = replace(row, revoked=True)
-        changes.replaced.append(Note("invitation", "deleted", row.id, "revoked"))
+        state.invitations[row.id] = new = replace(row, revoked=True)
+        changes.replaced.append(Note("invitation", "deleted", row.id, "revoked", rows=(row, new)))
         if row.user:
             with changes.because(Cause("its invitation was revoked")):
                 writes.delete_tokens(

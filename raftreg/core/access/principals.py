@@ -71,6 +71,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         is_scoped: One of its policies, identities or templates is only for certain datacenters.
         is_node: It has a node identity of this datacenter.
         find_rights: Returns its rights in another datacenter; None: they are the same.
+        holder: See `Origin.holder`.
     """
 
     accessor: str
@@ -86,6 +87,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     is_scoped: bool = False
     is_node: bool = False
     find_rights: Callable[[str], Rights] | None = None
+    holder: str = ""
     _elsewhere: dict[str, Principal] = {}
 
     @property
@@ -194,6 +196,7 @@ class Principals:
         return Principal(
             accessor=token.accessor,
             description=token.label,
+            holder=token.origin.holder,
             rights=self._rights_of(table, token),
             expires_ms=token.expires_ms,
             changed_index=max(

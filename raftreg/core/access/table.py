@@ -85,6 +85,13 @@ class AclTable:
         """Return a role by name; letter case is ignored."""
         return self.roles.get(self._role_ids.get(name.lower(), ""))
 
+    def linked_names(self, *rows: object) -> dict[str, str]:
+        """Return the names of the existing policies and roles that some rows link to, by id."""
+        grants = (row.grants for row in rows if isinstance(row, AclToken | AclRole))
+        policies = (self.policies.get(id_) for each in grants for id_ in each.policies)
+        roles = (self.roles.get(id_) for row in rows for id_ in getattr(row, "roles", ()))
+        return {each.id: each.name for each in (*policies, *roles) if each}
+
     def put_settings(self, row: AclSettings) -> None:
         """Replace the settings."""
         self.settings = row

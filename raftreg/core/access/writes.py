@@ -53,7 +53,7 @@ def configure(state: State, command: AclConfigure, changes: Changes) -> bool:
         modify_index=state.index,
     )
     state.acl.put_settings(new)
-    _publish(Note("acl", "changed", detail=new.mode.name.lower()), changes)
+    _publish(Note("acl", "changed", detail=new.mode.name.lower(), rows=(old, new)), changes)
     return True
 
 
@@ -129,7 +129,7 @@ def put_token(state: State, token: AclToken, changes: Changes) -> None:
     """Create or replace a token without any check."""
     old = state.acl.tokens.get(token.accessor)
     state.acl.put_token(indexed(token, old, state.index))
-    _publish(Note("token", action_of(old, token), token.accessor, token.label), changes)
+    _publish(_note(state, "token", old, token), changes)
 
 
 def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bool | Refused:
@@ -150,7 +150,7 @@ def _remove_tokens(state: State, accessors: Iterable[str], changes: Changes) -> 
             state.logins.remove_token(token)
             state.acl.remove_token(accessor)
             state.absent_since.pop(accessor, None)
-            _publish(Note("token", "deleted", accessor, token.label), changes)
+            _publish(_note(state, "token", token, None), changes)
 
 
 def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str | Refused:
@@ -165,7 +165,7 @@ def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str |
     if refused := policies_refusal(state, (policy,)):
         return refused
     table.put_policy(indexed(policy, old, state.index))
-    _publish(Note("policy", action_of(old, policy), policy.id, policy.name), changes)
+    _publish(_note(state, "policy", old, policy), changes)
     return policy.id
 
 
@@ -189,7 +189,7 @@ def delete_policy(state: State, command: AclPolicyDelete, changes: Changes) -> b
         return invalid(f"Delete operation not permitted on the builtin {name} policy")
     if command.id not in state.acl.policies:
         return False
-    _publish(Note("policy", "deleted", command.id, state.acl.policies[command.id].name), changes)
+    _publish(_note(state, "policy", state.acl.policies[command.id], None), changes)
     state.acl.remove_policy(command.id, state.index)
     return True
 
@@ -205,7 +205,7 @@ def write_role(state: State, command: AclRoleSet, changes: Changes) -> str | Ref
     if old is None and len(table.roles) >= ROLES_MAX:
         return too_many(ROLES_MAX, "roles")
     table.put_role(indexed(role, old, state.index))
-    _publish(Note("role", action_of(old, role), role.id, role.name), changes)
+    _publish(_note(state, "role", old, role), changes)
     return role.id
 
 
@@ -213,9 +213,20 @@ def delete_role(state: State, command: AclRoleDelete, changes: Changes) -> bool:
     """Delete a role. Tokens that link to it lose its rights."""
     if command.id not in state.acl.roles:
         return False
-    _publish(Note("role", "deleted", command.id, state.acl.roles[command.id].name), changes)
+    _publish(_note(state, "role", state.acl.roles[command.id], None), changes)
     state.acl.remove_role(command.id, state.index)
     return True
+
+
+def _note[Row: AclToken | AclPolicy | AclRole](
+    state: State, kind: str, old: Row | None, new: Row | None
+) -> Note:
+    """Return the note of a changed row for the history."""
+    row: AclToken | AclPolicy | AclRole | None = new or old
+    assert row is not None
+    key, name = (row.accessor, row.label) if isinstance(row, AclToken) else (row.id, row.name)
+    names = state.acl.linked_names(old, new)
+    return Note(kind, action_of(old, new), key, name, rows=(old, new), names=names)
 
 
 def _publish(note: Note, changes: Changes) -> None:
