@@ -26,7 +26,7 @@ def with_author[F: Callable[..., Any]](command: F) -> F:
         envvar="RAFTREG_AUTHOR",
         show_envvar=True,
         metavar="NAME",
-        help="Author recorded in the history.  [default: USER@HOST]",
+        help="Name that the history records as a claim, beside the token.  [default: USER@HOST]",
     )
     @click.option("--message", "-m", default="", help="Reason recorded in the history.")
     @functools.wraps(command)

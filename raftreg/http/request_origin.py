@@ -9,6 +9,7 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entry_history import Stamp
+from raftreg.core.history.origin import Actor
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Authorization, authorization_of
 from raftreg.http.operation import Param
@@ -42,8 +43,23 @@ def agent_of(request: web.BaseRequest) -> str:
 
 
 def address_of(request: web.BaseRequest) -> str:
-    """Return the IP address of the client. `X-Forwarded-For` takes precedence, as in Consul."""
+    """Return the address to sort by distance. `X-Forwarded-For` takes precedence, as in Consul."""
     return first_address(request.headers.get(FORWARDED_HEADER, "")) or request.remote or ""
+
+
+def forwarded_of(request: web.BaseRequest) -> str:
+    """Return the address of the client that an agent reports; "" for a direct request.
+
+    Any caller can pose as an agent, so this address never replaces that of the peer in a record.
+    """
+    is_of_agent = AGENT_HEADER in request.headers
+    return first_address(request.headers.get(FORWARDED_HEADER, "")) if is_of_agent else ""
+
+
+def recorded_address(request: web.BaseRequest) -> str:
+    """Return the address of the peer for a record or a log, with another one that it reports."""
+    peer, reported = request.remote or "", forwarded_of(request)[:ADDRESS_CHARS_MAX]
+    return peer if reported in ("", peer) else f"{peer} (reported: {reported})"
 
 
 def first_address(forwarded: str) -> str:
@@ -55,17 +71,18 @@ def stamp_of(request: web.Request, now_s: float) -> Stamp:
     """Return the author, reason, address and time of a configuration change, for the history.
 
     Args:
-        request: The request. The author and reason come from its headers and are not verified.
-            Without an author, the name of its token is recorded.
+        request: The request. Its token is the author, and the name in its headers is added as a
+            claim. While access control is off, that name is the author.
         now_s: Time in seconds since the Unix epoch.
 
     Raises:
         InvalidRequest: A text is too long.
     """
+    token, claim = _token_name(request), _text(request, AUTHOR_HEADER, AUTHOR_CHARS_MAX)
     return Stamp(
-        author=_text(request, AUTHOR_HEADER, AUTHOR_CHARS_MAX) or _token_name(request),
+        author=f"{token} (reported: {claim})" if token and claim else token or claim,
         message=_text(request, MESSAGE_HEADER, MESSAGE_CHARS_MAX),
-        address=address_of(request)[:ADDRESS_CHARS_MAX],
+        address=recorded_address(request),
         written_ms=int(now_s * 1000),
     )
 
@@ -86,11 +103,10 @@ def with_shown_actor[Row: Mapping[str, object]](access: Authorization, row: Row)
 
 
 def _token_name(request: web.Request) -> str:
-    """Return the description of a request's token, or its public id; "" without a token."""
-    principal = authorization_of(request).principal
-    if principal is None or principal.is_anonymous:
-        return ""
-    return principal.description[:AUTHOR_CHARS_MAX] or f"token {principal.accessor}"
+    """Return the name of a request's token as in the timeline; "" while access control is off."""
+    if (token := authorization_of(request).principal) is None or token.is_anonymous:
+        return "anonymous" if token else ""
+    return Actor(token.accessor, token.description[:AUTHOR_CHARS_MAX], holder=token.holder).name
 
 
 def _text(request: web.BaseRequest, header: str, chars_max: int) -> str:

@@ -168,7 +168,8 @@ async def timeout_changes(ci):
     assert '"10s" -> "15s"' in await ci.merge()
     history = await ci.host.run("raftreg config history service-defaults api --json")
     newest = json.loads(history)[0]
-    assert (newest["Author"], newest["Message"]) == ("maintainer", f"0123abcd {TITLE}")
+    assert newest["Author"].endswith("(reported: maintainer)")
+    assert newest["Message"] == f"0123abcd {TITLE}"
     assert not (ci.host.home / "injected").exists()
 
 

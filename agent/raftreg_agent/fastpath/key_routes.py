@@ -98,8 +98,8 @@ class KeyRoutes:
         return True
 
     def _headers(self, caller: Caller) -> Headers:
-        token, address = caller.token, caller.fields.forwarded_for or caller.client
-        return self._forwarder.headers_for(token.token, address, is_local=token.is_local)
+        token = caller.token
+        return self._forwarder.headers_for(token.token, caller.client, is_local=token.is_local)
 
     def forward(self, route: _KeyRoute, caller: Caller) -> bool:
         """Begin to forward a request; see `FastRoute.serve`."""

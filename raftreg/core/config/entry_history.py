@@ -7,9 +7,8 @@ repeat the same write do not push out older versions.
 The revision of a version is the registry index at which it took effect. Any index up to the next
 revision selects the same version.
 
-Author and reason are given by the client and not verified. The time is the wall clock of the server
-that received the request (cluster time is not a date, see docs/adr/0006). None of them affects a
-decision.
+The time is the wall clock of the server that received the request (cluster time is not a date, see
+docs/adr/0006). Author, reason and time affect no decision.
 """
 
 from collections import OrderedDict
@@ -37,11 +36,11 @@ Key = tuple[str, str]
 
 
 class Stamp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Author, time and reason of a configuration change, as given by the client.
+    """Author, time and reason of a configuration change.
 
     Attributes:
-        author: A name; "" if none was given.
-        address: IP address of the client, or the address that its agent reported.
+        author: The token, with the name that the client reports; "" if there is neither.
+        address: IP address of the peer, with the one that an agent reports.
         message: The reason.
         written_ms: Time of the request, in milliseconds since the Unix epoch; 0 if unknown.
     """

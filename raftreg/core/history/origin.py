@@ -16,6 +16,8 @@ class Actor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
         reported: Statements of the caller that no server has verified.
         cause: Reason for a change without a request, such as "lease expired".
         node: Host whose agent has reported this actor.
+        holder: Person, host, local user or subject of a login who has the token: no description
+            sets it. None if a server of 0.5 has proposed the command.
     """
 
     accessor: str = ""
@@ -25,6 +27,13 @@ class Actor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     cause: str = ""
     author: str = ""
     node: str = ""
+    holder: str | None = None
+
+    @property
+    def name(self) -> str:
+        """The token and its holder, for people; "" without a token."""
+        token = f'token "{self.token}"' if self.token else f"token {self.accessor}"
+        return self.accessor and (f"{self.holder} with {token}" if self.holder else token)
 
 
 #: Actors that an agent has reported, each with the keys of its rows: "service ID", "check ID", or

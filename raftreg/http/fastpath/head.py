@@ -82,7 +82,7 @@ class HeaderFields(msgspec.Struct, frozen=True, gc=False):
         has_request_id: A write must take effect only once, even if it is repeated.
         is_of_agent: An agent sends the request, or forwards it.
         is_msgpack: The body may be msgpack.
-        forwarded_for: The client's address by `X-Forwarded-For`; "" without it.
+        forwarded_for: See `raftreg.http.request_origin.forwarded_of`.
     """
 
     length_bytes: int
@@ -197,13 +197,15 @@ def _interpreted(fields: dict[bytes, bytes], *, fast: bool) -> HeaderFields | No
     token = token_in(*(fields.pop(name, b"").decode("ascii") for name in sent))
     if b"event-stream" in fields.pop(b"accept", b"").lower():
         fast = False
+    is_of_agent = fields.pop(b"x-raftreg-agent", None) is not None
+    forwarded = fields.pop(b"x-forwarded-for", b"").decode("ascii")
     return HeaderFields(
         length_bytes=int(length),
         gzip=coding is not None and takes_gzip(coding.decode("ascii")),
         token=SentToken(token),
         has_request_id=fields.pop(b"x-raftreg-request-id", None) is not None,
-        is_of_agent=fields.pop(b"x-raftreg-agent", None) is not None,
+        is_of_agent=is_of_agent,
         is_msgpack=b"msgpack" in fields.pop(b"content-type", b"").lower(),
-        forwarded_for=first_address(fields.pop(b"x-forwarded-for", b"").decode("ascii")),
+        forwarded_for=first_address(forwarded) if is_of_agent else "",
         fast=fast and _WITHOUT_EFFECT.issuperset(fields),
     )

@@ -50,7 +50,7 @@ from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import CURRENT_S, Wait
 from raftreg.http.reply import AGENT_HEADER, Reply, wants_gzip
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import FORWARDED_HEADER, address_of
+from raftreg.http.request_origin import FORWARDED_HEADER
 from raftreg.problems.thresholds import LimitUse
 from raftreg.remote.forwarding.current_server import (
     CurrentServer,
@@ -476,7 +476,7 @@ class Forwarder:
         if "cached" in request.query:
             kept.setdefault("Cache-Control", _ANY_AGE)
         is_local = connection_kind(request.transport).is_local
-        kept.update(self.headers_for(token_of(request), address_of(request), is_local=is_local))
+        kept.update(self.headers_for(token_of(request), request.remote or "", is_local=is_local))
         return kept
 
     # -- snapshots: too large for memory, so they are streamed ---------------------------------

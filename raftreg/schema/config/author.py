@@ -1,6 +1,6 @@
 """Headers that name the author of a configuration change, and the reason.
 
-Both values are percent-encoded UTF-8. They are recorded in the history, and not verified.
+Both values are percent-encoded UTF-8. The history records them as claims, beside the token.
 """
 
 from typing import Final

@@ -11,7 +11,7 @@ from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import AclToken
 from raftreg.core.history.origin import Actor, Origin, RowActors
 from raftreg.http.access.permissions import authorization_of
-from raftreg.http.request_origin import FORWARDED_HEADER, first_address
+from raftreg.http.request_origin import forwarded_of
 from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.node_sync import CAUSE_HEADER, NodeSyncRequest, RowCause
 from raftreg.schema.config.author import AUTHOR_HEADER
@@ -31,7 +31,7 @@ def actor_of(request: web.Request) -> Actor:
     return caller_actor(
         authorization_of(request).principal,
         request.remote or "",
-        first_address(request.headers.get(FORWARDED_HEADER, "")),
+        forwarded_of(request),
         unquote(request.headers.get(AUTHOR_HEADER, "")),
         request.headers.get(CAUSE_HEADER, ""),
     )
@@ -51,7 +51,8 @@ def caller_actor(
         reported = Actor(address=_text(forwarded), author=_text(author), cause=_text(cause))
     if principal is None or principal.is_anonymous:
         return Actor(address=address, reported=reported)
-    return Actor(principal.accessor, _text(principal.description), address, reported)
+    token = _text(principal.description)
+    return Actor(principal.accessor, token, address, reported, holder=principal.holder)
 
 
 def reported_actors(sync: NodeSyncRequest, tokens: Mapping[str, AclToken]) -> RowActors:
@@ -65,8 +66,9 @@ def reported_actors(sync: NodeSyncRequest, tokens: Mapping[str, AclToken]) -> Ro
         rows.setdefault(cause, []).append(key)
 
     def actor(of: RowCause) -> Actor:
-        token = _text(tokens[of.accessor].label) if of.accessor in tokens else ""
-        return Actor(_text(of.accessor), token, cause=_text(of.cause), node=_text(sync.node.name))
+        row, node = tokens.get(of.accessor), _text(sync.node.name)
+        token, holder = (_text(row.label), row.origin.holder) if row else ("", None)
+        return Actor(_text(of.accessor), token, cause=_text(of.cause), node=node, holder=holder)
 
     return tuple((actor(cause), tuple(keys)) for cause, keys in rows.items())
 

@@ -24,7 +24,7 @@ from raftreg.errors import (
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
-from raftreg.http.request_origin import address_of
+from raftreg.http.request_origin import recorded_address
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.raft.api import RequestId
@@ -128,7 +128,7 @@ class Logins(AclEndpoints):
         except RaftregError as error:
             if self._refusals.add(request.remote or ""):
                 reason = (error.in_full() if isinstance(error, _DETAILED) else error).message
-                _log.warning("login_refused", client=address_of(request)[:64], reason=reason)
+                _log.warning("login_refused", client=recorded_address(request), reason=reason)
             raise
 
     async def _login(self, request: web.Request) -> Reply:
@@ -146,7 +146,7 @@ class Logins(AclEndpoints):
                 reply = await self._create(request, decision, description, request_id)
             except Forbidden as error:
                 refuses_all = decision is not None and not decision.rules
-                client = None if refuses_all else address_of(request)[:64]
+                client = None if refuses_all else recorded_address(request)
                 self._failures.note(key, error.message, client)
                 raise
             if reply is not None:
@@ -186,7 +186,7 @@ class Logins(AclEndpoints):
             await self._secrets.keep(secret)
         outcome = await self._context.writes.propose(
             Login(token=token, revision=decision.method.revision),
-            replace(actor_of(request), token=token.label),
+            replace(actor_of(request), token=token.label, holder=token.origin.holder),
             request_id,
         )
         row = self.table.tokens.get(str(outcome.result))

@@ -1,4 +1,4 @@
-"""Authors of configuration changes: claimed by the writer, or the name of the token."""
+"""Authors of configuration changes: the token, with the name that the writer claims."""
 
 from urllib.parse import quote
 
@@ -17,15 +17,15 @@ async def author_of(api, protocol, **options):
     return (await api.json("GET", path, **by(MANAGEMENT)))[0]["Author"]
 
 
-async def test_the_token_is_the_author_if_none_is_named(api):
-    """By its description, or else by its public id. The anonymous token names nobody."""
+async def test_the_token_is_the_author_and_a_claim_is_a_claim(api):
+    """By its description, or else by its public id."""
     await turn_on(api)
     await let_anonymous(api, 'service_prefix "" { policy = "write" }')
-    assert await author_of(api, "http") == ""
+    assert await author_of(api, "http") == "anonymous"
     accessor = await put_token(api, SECRET, [MANAGEMENT_ID])
     assert await author_of(api, "grpc", **by(SECRET)) == f"token {accessor}"
     made = await api.json("PUT", "/v1/acl/token", json=TOKEN, **by(MANAGEMENT))
-    assert await author_of(api, "http2", **by(made["SecretID"])) == "deploys of shop"
+    assert await author_of(api, "http2", **by(made["SecretID"])) == 'token "deploys of shop"'
     named = by(made["SecretID"])
     named["headers"]["X-Raftreg-Author"] = quote("Zoë")
-    assert await author_of(api, "tcp", **named) == "Zoë"
+    assert await author_of(api, "tcp", **named) == 'token "deploys of shop" (reported: Zoë)'

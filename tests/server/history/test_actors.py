@@ -33,6 +33,7 @@ async def make_changes(api):
     body = {"Description": "Zed's token", "Policies": [{"Name": "global-management"}]}
     secret = (await api.json("PUT", "/v1/acl/token", json=body, **by(MANAGEMENT)))["SecretID"]
     api.http.headers.update({"X-Consul-Token": secret, "X-Forwarded-For": "192.0.2.77"})
+    api.http.headers["X-Raftreg-Agent"] = "n1"
     stage, service = Stage(api), Service(api)
     await stage.set_up()
     await stage.second(70)

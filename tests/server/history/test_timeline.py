@@ -93,6 +93,7 @@ async def test_an_actor_outlasts_its_token_and_needs_acl_read(api, tmp_path, que
     body = {"Description": "ci", "Policies": [{"Name": "test"}]}
     made = await api.json("PUT", "/v1/acl/token", json=body, **admin)
     headers = {"X-Consul-Token": made["SecretID"], "X-Forwarded-For": "10.0.0.7"}
+    headers["X-Raftreg-Agent"] = "n1"
     await api.json("PUT", f"/v1/kv/a{query}", headers=headers)
     await api.json("DELETE", f"/v1/acl/token/{made['AccessorID']}", **admin)
 

@@ -294,7 +294,7 @@ async def test_refused_logins_are_a_problem_unless_one_client_may_be_at_fault(ru
     async def after(jwt, *clients):
         for client in clients:
             acl.api.advance(10)
-            await log_in(acl, jwt, **{"X-Forwarded-For": client})
+            await log_in(acl, jwt, **{"X-Forwarded-For": client, "X-Raftreg-Agent": "n1"})
         return [each.code for each in acl.api.server.context.own_problems.all()]
 
     assert await after(signed(exp=1), "a", "a", "a") == []
