@@ -13,6 +13,7 @@ from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.intentions import caller_text, split_caller
 from raftreg.core.datacenters.directory import LOCAL
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, NotFound
+from raftreg.wording import counted
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config.batch import offer_restore
@@ -20,10 +21,14 @@ from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
 from raftreg_cli.config.editing import entry_of
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns
+from raftreg_cli.output import Output, columns, printable
 
 _PATH = "/v1/connect/intentions"
 _HEADERS = ("SOURCE", "DESTINATION", "ACTION", "PRECEDENCE", "DESCRIPTION")
+_CALLERS_LEFT_OUT = (
+    "Left out: who may act as these sources. That needs `acl` read, a source in this datacenter, "
+    "and servers newer than 0.5. Without access control, anybody may."
+)
 
 
 @click.group(cls=LazyGroup)
@@ -143,9 +148,25 @@ async def list_(call: Call, read: Read) -> None:
 @reads
 @with_client
 async def match(call: Call, service: str, by: str, read: Read) -> None:
-    """List the intentions for calls to SERVICE, or from it."""
-    found = await call.get(f"{_PATH}/match", by=by, name=service, peers="", **read.params())
-    _show(call, found[service])
+    """List the intentions for calls to SERVICE, or from it.
+
+    With `acl` read, also list the hosts, grants, people and other tokens that may act as its
+    allowed callers.
+    """
+    params = read.params(peers="", tokens="" if by == "destination" else None)
+    found = (await call.get(f"{_PATH}/match", by=by, name=service, **params))[service]
+    _show(call, found)
+    allowed = {row["SourceName"]: row for row in found if "SourceTokens" in row}
+    for source, row in allowed.items() if call.output is not Output.JSON else ():
+        count, names = row["SourceTokens"]["Count"], row["SourceTokens"]["Names"]
+        more = [f"and {count - len(names):,} more"] * (count > len(names))
+        head = (
+            f"{counted(count, 'token')} of this datacenter may act as {source}{':' * bool(count)}"
+        )
+        click.echo("\n" + "\n  ".join(map(printable, (head, *names, *more))))
+    is_open = (row.get("Action") != "deny" for row in found)
+    if by == "destination" and not allowed and any(is_open):
+        click.echo(_CALLERS_LEFT_OUT, err=True)
 
 
 @intention.command("delete")

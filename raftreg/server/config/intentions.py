@@ -1,7 +1,7 @@
 """/v1/connect/intentions: https://developer.hashicorp.com/consul/api-docs/connect/intentions."""
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from uuid import UUID
 
@@ -20,6 +20,7 @@ from raftreg.core.config.entries.common import Pairs
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention, split_caller
 from raftreg.core.datacenters.directory import LOCAL, directory_of
+from raftreg.core.history.origin import Actor
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
@@ -30,8 +31,9 @@ from raftreg.http.operation import FILTER, Flag, IdJson, Param, route
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.http.request_origin import STAMP, sees_actors, stamp_of
 from raftreg.runtime.slices import finish, listed
+from raftreg.runtime.steps import Steps
 from raftreg.schema.bodies import Rules, convert, text_in
 from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import meta_of, name_of
@@ -49,10 +51,13 @@ from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import repeatable_id, write_head
 
 NAMES_MAX = 256  #: in one `match`
+TOKEN_NAMES_MAX = 20  #: for each source in `match`
 PREFIX = "/v1/connect/intentions"
 _TOPICS = (*reads.topics_config(SERVICE_INTENTIONS), *reads.topics_config(DATACENTERS))
 _NAMESPACED = re.compile(r"(?:(?P<partition>[^/]*)/)?(?:(?P<namespace>[^/]*)/)?(?P<name>[^/]+)\Z")
-_FIELDS = fields_of(IntentionJson, Permissions=None, CreatedAt=None, UpdatedAt=None)
+_FIELDS = fields_of(
+    IntentionJson, Permissions=None, CreatedAt=None, UpdatedAt=None, SourceTokens=None
+)
 _SOURCE = Param(
     "source",
     "the calling service, or `*`; `peer:DATACENTER/NAME` names its datacenter",
@@ -173,6 +178,7 @@ class Intentions(Endpoints):
                 repeats=True,
             ),
             Param("peers", "list the intentions with `SourcePeer` unchanged", Flag),
+            Param("tokens", "add `SourceTokens` for allowed sources, if the caller may", Flag),
         ],
         answer=dict[str, list[IntentionJson]],
     )
@@ -181,6 +187,8 @@ class Intentions(Endpoints):
 
         Without `peers`, the result is safe for clients that ignore `SourcePeer`: an intention with
         that field is left out if it allows all calls, and denies otherwise.
+
+        `SourceTokens` needs access control, and `acl` read. A blocking query does not wait for it.
         """
         reading = ReadRequest(self._context, request)
         params = query_of(request)
@@ -188,10 +196,9 @@ class Intentions(Endpoints):
         if by not in _MATCHING:
             raise InvalidRequest("'by' parameter must be one of 'source' or 'destination'")
         names = params.all("name")
-        if not names:
-            raise InvalidRequest("required query parameter 'name' not set")
-        if len(names) > NAMES_MAX:
-            raise InvalidRequest(f"at most {NAMES_MAX} names per request")
+        if not 0 < len(names) <= NAMES_MAX:
+            missing = "required query parameter 'name' not set"
+            raise InvalidRequest(f"at most {NAMES_MAX} names per request" if names else missing)
         asked = {
             name: _source(name, "name") if by == "source" else (_plain(name, "name"), "")
             for name in names
@@ -212,7 +219,34 @@ class Intentions(Endpoints):
             table = table.fork()
             lists = await finish(listed(matching(table, *each) for each in asked.values()))
         rows = {name: map(intention_json, each) for name, each in zip(asked, lists, strict=True)}
+        if "tokens" in params and reading.access.principal and sees_actors(reading.access):
+            added = {name: await finish(self._with_tokens(each)) for name, each in rows.items()}
+            return reading.reply(found.index, added)
         return reading.reply(found.index, rows)
+
+    def _with_tokens(self, rows: Iterable[IntentionJson]) -> Steps[list[IntentionJson]]:
+        """Add the tokens that may get the certificate of each allowed source."""
+        found, authorizer = (yield from listed(rows)), self._context.authorizer
+        allowed = [
+            row
+            for row in found
+            if row.get("Action") != "deny" and row.get("SourcePeer", LOCAL) == LOCAL
+        ]
+        for row in allowed:
+            row["SourceTokens"] = {"Count": 0, "Names": []}
+        for accessor in list(self._context.reads.state.acl.tokens) if allowed else ():
+            token = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
+            yield
+            if token is None or not token.rights.allows_any(Resource.SERVICE, Level.WRITE):
+                continue
+            name = f"{Actor(accessor, token.description, holder=token.holder).name}, {accessor[:8]}"
+            for row in allowed:
+                source, tokens = row["SourceName"], row["SourceTokens"]
+                if source == "*" or token.rights.allows(Resource.SERVICE, source, Level.WRITE):
+                    tokens["Names"] += [name] * (tokens["Count"] < TOKEN_NAMES_MAX)
+                    tokens["Count"] += 1
+                yield
+        return found
 
     @route(
         "GET /v1/connect/intentions/check",

@@ -55,6 +55,13 @@ class EntryVersionJson(TypedDict):
     Splits: NotRequired[list[ShareJson]]
 
 
+class ActingTokensJson(TypedDict):
+    """Number and first names of the tokens of this datacenter that may act as a service."""
+
+    Count: int
+    Names: list[str]
+
+
 class IntentionJson(TypedDict):
     """An intention. `ID` and times are present if it was written by id.
 
@@ -77,6 +84,7 @@ class IntentionJson(TypedDict):
     UpdatedAt: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
+    SourceTokens: NotRequired[ActingTokensJson]
 
 
 def config_entry_json(entry: ConfigEntry) -> Json:
