@@ -160,3 +160,43 @@ async def test_no_route_ignores_a_moment(
                     async with session.request(method, f"{target}?{query}") as answer:
                         assert answer.status == 400, (method, path)
                         assert ("no index" if has_past else '"at"') in await answer.text(), path
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+async def test_a_caller_cannot_choose_its_address(tmp_path: Path, fast_path: bool) -> None:
+    forged, entry = {"X-Forwarded-For": "192.0.2.9"}, {"Kind": "service-defaults", "Name": "web"}
+    connector = aiohttp.TCPConnector(local_addr=("127.0.0.9", 0))
+    async with (
+        registry(history_dir=tmp_path) as found,
+        running(agent_of(found, http=HttpLimits(fast_path=fast_path))) as app,
+        aiohttp.ClientSession(connector=connector, headers=forged) as session,
+    ):
+        for address, expected, by_agent in (
+            (app.http_address, "127.0.0.1 (reported: 127.0.0.9)", True),
+            (found.address, "127.0.0.9", False),
+        ):
+            url, name = f"http://{address}/v1", f"web-{by_agent:d}"
+            async with session.put(f"{url}/kv/{name}") as answer:
+                assert answer.ok
+            async with session.put(f"{url}/config", json=entry | {"Name": name}) as answer:
+                assert answer.ok
+            async with session.get(f"{url}/mesh/config/service-defaults/{name}/versions") as answer:
+                assert (await answer.json())[0]["Address"] == expected
+            for query in (f"key={name}", f"service={name}"):
+                async with session.get(f"{url}/history?{query}") as answer:
+                    assert (await answer.json())["Changes"][0]["By"]["Text"] == expected
+
+
+async def test_why_names_who_wrote_to_the_catalog_of_an_agents_node(tmp_path: Path) -> None:
+    async with (
+        registry(history_dir=tmp_path) as found,
+        running(agent_of(found)) as app,
+        RegistryClient(found.address) as client,
+    ):
+        await eventually(lambda: found.status("n1") and app.view.ready.is_set())
+        body = {"Node": "n1", "SkipNodeUpdate": True, "Service": {"Service": "web"}}
+        index = (await client.request("PUT", "/v1/catalog/register", json=body)).index
+        await eventually(lambda: not found.machine.state.catalog.instances("web"))
+        (instance,) = (await client.history.why("web")).instances
+    assert f"catalog by 127.0.0.1 at index {index}" in instance.reasons[1].text
+    assert "/v1/agent/service/register" in instance.reasons[1].text

@@ -23,6 +23,16 @@ async def api(tmp_path: Path) -> AsyncIterator[Running]:
         yield server
 
 
+async def test_a_change_shows_its_old_and_new_values(api: Running, browser: Browser) -> None:
+    for protocol in ("http", "grpc"):
+        entry = {"Kind": "service-defaults", "Name": "web", "Protocol": protocol}
+        await api.json("PUT", "/v1/config", json=entry)
+    await browser.open(f"{api.url}/ui/#/changes")
+    assert 'none → "http"' in await browser.shows('Protocol: "http" → "grpc"', "tbody")
+    await browser.open(f"{api.url}/ui/#/changes?by=bob")
+    await browser.shows('nobody with the name "bob"', "main")
+
+
 async def test_a_deleted_tree_is_found_and_restored(api: Running, browser: Browser) -> None:
     """Large values and flags come back exactly. A newer key stays, also in a repeated undo."""
     for number in range(110):

@@ -5,18 +5,21 @@ from contextlib import aclosing, nullcontext, suppress
 from typing import Any
 
 import click
+from msgspec.structs import astuple
 
 from raftreg.client.history.api import PAGE_SIZE_MAX
 from raftreg.client.history.records import Gap, Page, Record
 from raftreg.client.options import Read, segment
-from raftreg.errors import Forbidden, NotFound, RaftregError
+from raftreg.core.config.entry_diff import Difference
+from raftreg.errors import Forbidden, Gone, NotFound, RaftregError
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
+from raftreg_cli.config.diff_text import difference_line
 from raftreg_cli.harms import confirm, harms
 from raftreg_cli.history import reading
 from raftreg_cli.history.copies import note_copies
 from raftreg_cli.kv.names import folder_of, keep_slash_option, meant
 from raftreg_cli.lazy import CreatingGroup
-from raftreg_cli.output import Output, columns, printable
+from raftreg_cli.output import Output, columns, plain_lines, printable
 
 _limit_option = click.option(
     "--limit",
@@ -43,7 +46,10 @@ def history() -> None:
 @click.option("--node", metavar="NAME", help="Only this host.")
 @click.option("--key", metavar="KEY", help="Only this key; with a final slash, all keys below it.")
 @click.option("--prefix", help="Only keys that begin with this text.")
-@click.option("--accessor", metavar="ID", help="Only changes by the token with this accessor.")
+@click.option(
+    "--by", metavar="NAME", help="Only this person, host, grant's user or login's subject."
+)
+@click.option("--accessor", metavar="ID", help="Only this token: 8 or more characters of its id.")
 @_limit_option
 @click.option("--follow", "-f", is_flag=True, help="Keep printing changes, until Ctrl-C.")
 @keep_slash_option
@@ -54,8 +60,11 @@ def history() -> None:
 async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: Any) -> None:
     """Show what changed, when and by whom, the newest change last.
 
-    Exit code 1 if records are missing. --follow with --since prints all changes since then,
-    whatever --limit is. With --follow --json, each line is a change, or an object with a Gap.
+    Changes of access control and configuration show old and new values. Exit code 1 if records are
+    missing. Without a change to show: 3 if the token may not see all, and 4 for an unknown name.
+
+    --follow with --since prints all changes since then, whatever --limit is. With --follow --json,
+    each line is a change, or an object with a Gap.
 
     `raftreg history erase` and `raftreg history values` control former values of keys.
     """
@@ -74,7 +83,15 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
         page = await reading.from_any_server(_newest, call, wanted, limit, read=read)
         _show_lines(call, page, has_since=False)
         wanted["since"] = page.index
+    await _follow(call, wanted)
+
+
+async def _follow(call: Call, wanted: dict[str, Any]) -> None:
     async with aclosing(call.client.history.follow(**wanted)) as pages:
+        page = await anext(pages)
+        if doubt := page.hidden or page.unknown:
+            reading.note(f"Note: {doubt}.")
+        _show_lines(call, page, has_since=True)
         async for page in pages:
             _show_lines(call, page, has_since=True)
 
@@ -213,23 +230,51 @@ async def _newest(call: Call, wanted: dict[str, Any], limit: int, *, read: Read)
                 gaps = [gap for gap in gaps if gap.last_index >= changes[limit - 1].index]
                 break
     cursor = "older" if len(changes) > limit else ""
-    return Page(tuple(reversed(changes[:limit])), tuple(dict.fromkeys(gaps)), cursor, index)
+    shown = tuple(reversed(changes[:limit])), tuple(dict.fromkeys(gaps))
+    return Page(*shown, cursor, index, page.hidden, page.unknown)
 
 
 async def _show(call: Call, wanted: dict[str, Any], limit: int, read: Read) -> None:
     page = await reading.from_any_server(_newest, call, wanted, limit, read=read)
+    has_bound = wanted.get("since") is not None
+    if not page.changes:
+        has_bound |= wanted.get("until") is not None
+        await _check_empty(call, page, wanted, read)
     count = 4 if any(change.by for change in page.changes) else 3
     rows = [_cells(change)[:count] for change in page.changes]
     table = columns(("INDEX", "TIME", "CHANGE", "BY")[:count], rows, "No change is recorded.")
-    call.show({"Changes": page.changes, "Gaps": page.gaps, "More": bool(page.cursor)}, table)
-    if not page.changes and wanted.get("key"):
-        try:
-            await call.client.kv.get(wanted["key"], read=read)
-        except Forbidden:
-            reading.note("The token may not read this key, so it sees no changes of it.")
+    values = ["", *map(_values, page.changes)]
+    text = any(values) and "\n".join(map(str.__add__, plain_lines(table), values, strict=True))
+    data = {"Changes": page.changes, "Gaps": page.gaps, "More": bool(page.cursor)}
+    call.show(data | {"Hidden": page.hidden or ""}, text or table)
+    if page.hidden:
+        reading.note(f"Changes may be hidden: {page.hidden}.")
     if page.cursor:
         reading.note(f"There are older changes: raise --limit above {limit}.")
-    reading.report_gaps(page.gaps, has_since=wanted.get("since") is not None)
+    reading.report_gaps(page.gaps, has_since=has_bound)
+
+
+async def _check_empty(call: Call, page: Page, wanted: dict[str, Any], read: Read) -> None:
+    """Raise an error unless an empty result means that nothing has happened.
+
+    A name that does not exist now is right if it has changes at another time.
+    """
+    if page.hidden is None:
+        raise Gone("no change is shown, but a server of 0.5 does not say if it hides some")
+    if page.hidden:
+        raise Forbidden(f"no change is visible: {page.hidden}")
+    if page.unknown:
+        ever = wanted | {"since": None, "until": None}
+        if not (await reading.from_any_server(_newest, call, ever, 1, read=read)).changes:
+            reading.report_gaps(page.gaps)
+            raise NotFound(f"{page.unknown}, and no such change is recorded")
+
+
+def _values(change: Record) -> str:
+    """Return the old and new values of a change, each after a line break."""
+    lines = [difference_line(Difference(*astuple(each))) for each in change.differences]
+    lines += ["… cut: the record keeps no more"] * change.cut
+    return "".join(f"\n    {printable(line)}" for line in lines)
 
 
 def _show_lines(call: Call, page: Page, *, has_since: bool) -> None:
@@ -239,7 +284,9 @@ def _show_lines(call: Call, page: Page, *, has_since: bool) -> None:
             call.show_line({"Gap": gap}, "")
     for change in page.changes:
         *cells, by = _cells(change)
-        call.show_line(change, printable("  ".join(cells) + (by and f"  by {by}")))
+        call.show_line(
+            change, printable("  ".join(cells) + (by and f"  by {by}")) + _values(change)
+        )
 
 
 def _cells(change: Record) -> tuple[str, ...]:

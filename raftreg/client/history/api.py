@@ -1,6 +1,7 @@
 """The timeline, former states, and the settings of the history: `client.history`."""
 
 import itertools
+import re
 from collections.abc import AsyncGenerator, Callable, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, TypedDict, Unpack
@@ -26,13 +27,17 @@ _NO_HISTORY: Final = "this server or agent has no history"
 
 
 class Filters(TypedDict, total=False):
-    """Conditions on changes. `key` is a whole key, and `prefix` the beginning of keys."""
+    """Conditions on changes. `key` is a whole key, and `prefix` the beginning of keys.
+
+    `by` is a person, a host, the user of a grant, or the subject of a login.
+    """
 
     service: str | None
     node: str | None
     key: str | None
     prefix: str | None
     accessor: str | None
+    by: str | None
 
 
 class HistoryAPI:
@@ -57,7 +62,8 @@ class HistoryAPI:
     ) -> AsyncGenerator[Page]:
         """Yield pages of the changes after `since` and up to `until`, by default newest first.
 
-        The filters are `service`, `node`, `key`, `prefix` and `accessor`.
+        The filters are `service`, `node`, `key`, `prefix`, `accessor` and `by`. Before you rely on
+        an empty result, check `hidden`, `unknown` and `gaps` of its pages.
         """
         query = read.params(oldest=flag(oldest_first), limit=page_size, **_checked(filters))
         query |= {"since": _bound(since), "until": _bound(until)}
@@ -178,6 +184,9 @@ class HistoryAPI:
         wait = records.duration_text(wait_s) if wait_s else None
         response = await self._request("GET", "", params={**query, "wait": wait}, wait_s=wait_s)
         page: Page = response.json(Page)
+        is_short = re.fullmatch(r"[-\w]{1,35}", str(query.get("accessor") or ""))
+        if page.unknown is None and (query.get("by") is not None or is_short):
+            raise Gone("a server of 0.5 has answered, which filters only by a whole accessor")
         return msgspec.structs.replace(page, index=response.index)
 
     async def _next_page(self, query: Params) -> Page:

@@ -1,6 +1,7 @@
 """Results of `client.history`, with the fields of the JSON of /v1/history."""
 
 from datetime import datetime
+from typing import Any
 
 import msgspec
 
@@ -10,7 +11,10 @@ class _Json(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class Actor(_Json, frozen=True):
-    """The token or cause behind a change. `text` sums up the fields; `token` is a description."""
+    """The token or cause behind a change. `text` sums up the fields; `token` is a description.
+
+    `holder` is the person, host, local user or subject of a login who has the token, or "".
+    """
 
     text: str
     accessor: str = ""
@@ -20,6 +24,7 @@ class Actor(_Json, frozen=True):
     author: str = ""
     node: str = ""
     reported: Actor | None = None
+    holder: str = ""
 
 
 class Gap(_Json, frozen=True):
@@ -35,10 +40,19 @@ class Gap(_Json, frozen=True):
     last_index: int = 0
 
 
+class Difference(_Json, frozen=True):
+    """A field or a rule that has changed. `old` or `new` is `msgspec.UNSET` if it was missing."""
+
+    path: str
+    old: Any = msgspec.UNSET
+    new: Any = msgspec.UNSET
+
+
 class Record(_Json, frozen=True):
     """A change in the timeline. `by` is None if the token lacks `acl` read.
 
     `cause` is the reason for a side effect or an automatic change, or "". `text` includes it.
+    Access control and configuration have `differences`; with `cut`, some are missing or shortened.
     """
 
     index: int
@@ -52,15 +66,23 @@ class Record(_Json, frozen=True):
     text: str = ""
     by: Actor | None = None
     cause: str = ""
+    differences: tuple[Difference, ...] = ()
+    cut: bool = False
 
 
 class Page(_Json, frozen=True):
-    """A part of the timeline, which may be empty. The server has looked up to `index`."""
+    """A part of the timeline, which may be empty. The server has looked up to `index`.
+
+    `hidden` says which selected changes the token may not see, and `unknown` which filter names
+    nothing that exists now. Both are "" if all is well, and None from a server of 0.5.
+    """
 
     changes: tuple[Record, ...]
     gaps: tuple[Gap, ...] = ()
     cursor: str = ""
     index: int = 0
+    hidden: str | None = None
+    unknown: str | None = None
 
 
 class Reason(_Json, frozen=True):

@@ -173,6 +173,17 @@ class Rights(Shared):
         found._set({each: rules & other._rules[each] for each, rules in self._rules.items()})
         return found
 
+    def reading_by_default(self) -> Rights:
+        """Return these rights with read access to each object that no rule covers."""
+        found = copy(self)
+        found._set(  # noqa: SLF001 - an object of this class
+            {
+                each: NameLevels(max(rules.default, Level.READ), rules.exact, rules.prefixes)
+                for each, rules in self._rules.items()
+            }
+        )
+        return found
+
     @property
     def default(self) -> Level:
         """See the argument."""

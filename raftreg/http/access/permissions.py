@@ -165,6 +165,16 @@ class Authorization:
         mode = Mode.ENFORCE if self._enforces else Mode.AUDIT
         return Authorization(self.principal.in_datacenter(name), mode, self.source, self._denials)
 
+    def for_timeline(self) -> Authorization:
+        """Return whose changes the caller sees: with `acl` read, all that no rule denies to it."""
+        token = self.principal
+        if token is None or self.is_guest or not token.rights.allows(Resource.ACL, "", Level.READ):
+            return self
+        wide = msgspec.structs.replace(token, rights=token.rights.reading_by_default())
+        return Authorization(
+            wide, Mode.ENFORCE if self._enforces else Mode.AUDIT, self.source, None
+        )
+
     # -- one object ----------------------------------------------------------------------------
 
     def has(self, resource: Resource, name: str, level: Level) -> bool:

@@ -1,7 +1,9 @@
 """JSON objects of the history, with their texts for people. Times are by RFC 3339."""
 
 from collections.abc import Iterable
-from typing import Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
+
+import msgspec
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Action
@@ -13,14 +15,19 @@ from raftreg.core.history.why import Standing
 from raftreg.durations import timestamp
 from raftreg.http.access.permissions import Authorization
 from raftreg.http.request_origin import sees_actors
+from raftreg.server.access.permissions import entry_permission
 
 _REGISTERED: Final = {"created": "registered", "changed": "changed", "deleted": "deregistered"}
 
 
 class ActorJson(TypedDict):
-    """The token or the cause behind a change. No server has verified `Reported`."""
+    """The token or the cause behind a change. No server has verified `Reported`.
+
+    `Token` is a free description. `Holder` is the person, host, user or subject who has the token.
+    """
 
     Text: str
+    Holder: str
     Accessor: str
     Token: str
     Address: str
@@ -40,10 +47,19 @@ class GapJson(TypedDict):
     ToTime: str
 
 
+class HistoryDifferenceJson(TypedDict):
+    """A field or a rule with its values before and after a change. A secret is "hidden"."""
+
+    Path: str
+    Old: NotRequired[Any]
+    New: NotRequired[Any]
+
+
 class HistoryChangeJson(TypedDict):
     """A change. For the `Kind` "tree", `Name` is a prefix. `By` is null without `acl` read.
 
     `Cause` is the reason for a side effect or an automatic change, or "". `Text` includes it.
+    `Differences` need the right to read the object. With `Cut`, some are missing or shortened.
     """
 
     Index: int
@@ -57,14 +73,22 @@ class HistoryChangeJson(TypedDict):
     Text: str
     Cause: str
     By: ActorJson | None
+    Differences: list[HistoryDifferenceJson]
+    Cut: bool
 
 
 class TimelineJson(TypedDict):
-    """A page of changes, and the gaps among them. `Cursor` is "" on the last page."""
+    """A page of changes, and the gaps among them. `Cursor` is "" on the last page.
+
+    `Hidden` says which selected changes the token may not see, and `Unknown` which filter names
+    nothing that exists now. Without either, and without a gap, no changes mean that none happened.
+    """
 
     Changes: list[HistoryChangeJson]
     Cursor: str
     Gaps: list[GapJson]
+    Hidden: str
+    Unknown: str
 
 
 class WhyReasonJson(TypedDict):
@@ -168,6 +192,9 @@ def gaps_json(gaps: Iterable[tuple[Part, Span]]) -> list[GapJson]:
 def change_json(record: Record, access: Authorization) -> HistoryChangeJson:
     """Return a record of `Scan.found`."""
     text, cause = with_cause(_summary(record), record, access)
+    kind, _, name = record.name.partition("/")
+    needed = record.kind == "config" and entry_permission(kind, name, Level.READ)
+    may_read = not needed or access.rights.allows(*needed, Level.READ)
     return {
         "Index": record.index,
         "Time": timestamp(record.time_ms),
@@ -180,7 +207,18 @@ def change_json(record: Record, access: Authorization) -> HistoryChangeJson:
         "Text": text,
         "Cause": cause,
         "By": by_json(record.actor, access),
+        "Differences": [_difference_json(*each) for each in record.differences if may_read],
+        "Cut": record.is_cut and may_read,
     }
+
+
+def _difference_json(path: str, old: str, new: str) -> HistoryDifferenceJson:
+    found = HistoryDifferenceJson(Path=path)
+    if old:
+        found["Old"] = msgspec.json.decode(old)
+    if new:
+        found["New"] = msgspec.json.decode(new)
+    return found
 
 
 def with_cause(text: str, record: Record, access: Authorization) -> tuple[str, str]:
@@ -201,6 +239,7 @@ def by_json(actor: Actor, access: Authorization) -> ActorJson | None:
 def _actor_json(actor: Actor) -> ActorJson:
     return {
         "Text": _actor_text(actor),
+        "Holder": actor.holder or "",
         "Accessor": actor.accessor,
         "Token": actor.token,
         "Address": actor.address,
@@ -222,9 +261,7 @@ def _actor_text(actor: Actor) -> str:
 
 
 def _name(actor: Actor) -> str:
-    who = actor.token or actor.author or actor.cause
-    if actor.accessor:
-        who = f'token "{actor.token}"' if actor.token else f"token {actor.accessor}"
+    who = actor.name or actor.token or actor.author or actor.cause
     return " from ".join(filter(None, (who, actor.address)))
 
 

@@ -9,13 +9,14 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
-from raftreg.core.history.records import END, Part, Place
+from raftreg.core.history.records import END, PARTS, Part, Place
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase, HistoryEraseCatalog
 from raftreg.core.history.spans import Span
 from raftreg.core.kv.key_ranges import key_range, prefix_range
+from raftreg.core.results import quoted
 from raftreg.durations import timestamp
 from raftreg.errors import Gone, InvalidRequest
-from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need, authorization_of
 from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import Query, parse_uint
 from raftreg.http.reads.discovery import source_topics
@@ -28,6 +29,7 @@ from raftreg.schema.bodies import convert
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg.server.context import Context
 from raftreg.server.handlers import ReadRequest
+from raftreg.server.history.actor_filter import ActorFilter, actor_filter
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints, text_of
 from raftreg.server.history.json import (
     HistorySettingsJson,
@@ -44,6 +46,8 @@ from raftreg.server.writes import write_head
 PAGE_RECORDS_MAX: Final = 1000
 BLOCKING_MAX: Final = 128
 _VALUES: Final = "/v1/history/values/"
+#: Resources whose changes have no records.
+_UNRECORDED: Final = (Resource.AGENT, Resource.EVENT, Resource.KEYRING)
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
 
 
@@ -67,7 +71,8 @@ class HistoryRoutes(HistoryEndpoints):
             Param("node", "only changes on this node"),
             Param("key", "only changes of this key"),
             Param("prefix", "only changes of the keys with this prefix"),
-            Param("accessor", "only changes by this token; needs `acl` read"),
+            Param("accessor", "only changes by this token: 8 or more characters; needs `acl` read"),
+            Param("by", "only changes by this person, host, user or subject; needs `acl` read"),
             Param("limit", f"changes on a page; default 100, maximum {PAGE_RECORDS_MAX}", Unsigned),
             Param("oldest", "the oldest first", Flag),
             Param("cursor", "`Cursor` of the page before"),
@@ -79,34 +84,37 @@ class HistoryRoutes(HistoryEndpoints):
         """Lists changes with their times and actors, the newest first.
 
         A short or empty page may have a cursor. To follow changes, send `oldest`, and the
-        `X-Consul-Index` of the last page as `since` and `index`.
+        `X-Consul-Index` of the last page as `since` and `index`. A token with `acl` read sees the
+        changes of all objects that no rule denies to it.
         """
         params = query_of(request)
         reading = ReadRequest(self._context, request, cacheable=False)
-        if params.get("accessor"):
+        if params.get("accessor") or "by" in params:
             reading.require(Resource.ACL, "")
         await reading.ready()
+        actors = actor_filter(params, self._context.reads.state)
         if not params.get("cursor"):
             # After a recovery, a client that follows the changes may be ahead of the cluster.
             reached = max(self._present().index, reading.options.index)
             self._moment(params, "since").check_reached(reached)
             self._moment(params, "until").check_reached(reached, is_end=True)
         if not reading.options.index or params.get("cursor"):
-            return await self._page(reading, params)
+            return await self._page(reading, params, actors)
         if self._blocking.locked():
             raise Busy(f"{BLOCKING_MAX} queries follow the history already; retry later")
         async with self._blocking:
-            await self._wait(reading, params)
+            await self._wait(reading, params, actors)
             async with self._turn:
-                return await self._page(reading, params)
+                return await self._page(reading, params, actors)
 
-    async def _wait(self, reading: ReadRequest, params: Query) -> None:
+    async def _wait(self, reading: ReadRequest, params: Query, actors: ActorFilter) -> None:
         """Wait until a selected change, or a gap, may follow the index of the request."""
         context, seen = self._context, reading.options.index
         until_s = context.clock.monotonic() + reading.options.wait_s
         while (left_s := until_s - context.clock.monotonic()) > 0:
             if (newest := context.machine.state.index) > seen:
-                scan = Scan(self._filter(reading, params), (seen, END), (newest, END), True, 0)
+                wanted = self._filter(reading, params, actors)
+                scan = Scan(wanted, (seen, END), (newest, END), True, 0)
                 async with self._turn:
                     if await self._scan(reading, scan) or not scan.is_done:
                         return
@@ -114,26 +122,45 @@ class HistoryRoutes(HistoryEndpoints):
             topics = source_topics(reading.options)
             await context.reads.hub.wait(topics, min(left_s, COMMIT_EVERY_S))
 
-    async def _page(self, reading: ReadRequest, params: Query) -> Reply:
+    async def _page(self, reading: ReadRequest, params: Query, actors: ActorFilter) -> Reply:
         newest, oldest_first = self._present().index, "oldest" in params
         limit = parse_uint(params.get("limit", "100"), "Invalid limit")
         if not 0 < limit <= PAGE_RECORDS_MAX:
             raise InvalidRequest(f"Invalid limit: a page has 1 to {PAGE_RECORDS_MAX} changes")
         since, until = self._moment(params, "since"), self._moment(params, "until", newest + 1)
         first, last = await self._recorder.run(lambda of: (since.index(of), until.index(of)))
+        is_reversed = since.value > until.value if since.is_time is until.is_time else first > last
+        if is_reversed and "until" in params:
+            raise InvalidRequest("Invalid range: since lies after until")
         low, high = (first, END), (min(last, newest), END)
         if cursor := parse_cursor(params):
             low, high = (cursor, high) if oldest_first else (low, min(cursor, high))
-        scan = Scan(self._filter(reading, params), low, high, oldest_first, limit)
+        scan = Scan(self._filter(reading, params, actors), low, high, oldest_first, limit)
         gaps = await self._scan(reading, scan, until.value if until.is_time else 0)
         gaps += [(part, gap) for gap in self._unknown(until) for part in scan.wanted.parts]
+        actors.check_unique(record.actor for record in scan.found)
+        hidden = _hidden(scan.wanted, reading.access.for_timeline())
         index, position = scan.low if oldest_first else scan.high
         body: TimelineJson = {
             "Changes": [change_json(record, reading.access) for record in scan.found],
             "Cursor": "" if scan.is_done else f"{index}-{position}",
             "Gaps": gaps_json(gaps),
+            "Hidden": hidden,
+            "Unknown": actors.unknown or ("" if hidden else self._absent(scan.wanted)),
         }
         return reading.reply(newest, body)
+
+    def _absent(self, wanted: Filter) -> str:
+        """Return a sentence about a filter whose object does not exist now; "" if all exist."""
+        state, prefix = self._context.reads.state, wanted.prefix
+        if wanted.service and not wanted.hosts:
+            return f"no service {quoted(wanted.service)} is registered"
+        if wanted.node and state.catalog.node_named(wanted.node) is None:
+            return f"no host {quoted(wanted.node)} is registered"
+        if wanted.key and wanted.key not in state.kv.rows:
+            return f"there is no key {quoted(wanted.key)}"
+        is_empty = prefix and not state.kv.select([prefix_range(prefix)]).ends
+        return f"no key begins with {quoted(prefix)}" if prefix and is_empty else ""
 
     async def _scan(
         self, reading: ReadRequest, scan: Scan, until_ms: int = 0
@@ -149,7 +176,7 @@ class HistoryRoutes(HistoryEndpoints):
             after, last = scan.low[0] - (scan.low[1] < END), scan.high[0]
             step, gaps = await self._recorder.run(lambda of: (scan.read(of), of.gaps(newest)))
             reading.check()
-            goes_on = scan.take(*step, reading.access)
+            goes_on = scan.take(*step, reading.access.for_timeline())
             if not scan.is_done:
                 after, last = (
                     (after, scan.low[0]) if scan.oldest_first else (scan.high[0] - 1, last)
@@ -162,12 +189,13 @@ class HistoryRoutes(HistoryEndpoints):
             }
         return [(part, gap) for (part, _), gap in found.items()]
 
-    def _filter(self, reading: ReadRequest, params: Query) -> Filter:
+    def _filter(self, reading: ReadRequest, params: Query, actors: ActorFilter) -> Filter:
         service, node = fold(text_of(params, "service")), fold(text_of(params, "node"))
         key = text_of(params, "key")
         if sum(map(bool, (service or node, key, "prefix" in params))) > 1:
             raise InvalidRequest("Conflicting flags: give a key, a prefix, or service and node")
-        access, state, prefix = reading.access, self._context.reads.state, text_of(params, "prefix")
+        access, state = reading.access.for_timeline(), self._context.reads.state
+        prefix = text_of(params, "prefix")
         for named in ((Resource.SERVICE, service), (Resource.NODE, node), (Resource.KEY, key)):
             if named[1]:
                 access.shows(*named)  # the response tells that it is empty for lack of a right
@@ -179,7 +207,7 @@ class HistoryRoutes(HistoryEndpoints):
             node=node,
             key=key,
             prefix=prefix if "prefix" in params else None,
-            accessor=text_of(params, "accessor"),
+            actors=actors,
             readable=access.key_ranges(state.kv, keys),
         )
 
@@ -267,6 +295,24 @@ class HistoryRoutes(HistoryEndpoints):
         command = HistoryEraseCatalog(kind=kind, names=tuple(names))
         outcome = await self._context.writes.run(request, command)
         return value_reply(request, names, write_head(outcome))
+
+
+def _hidden(wanted: Filter, access: Authorization) -> str:
+    """Return a sentence about selected objects that the caller may not see; "" if there are none.
+
+    It follows from the rights alone, so it does not tell whether such objects exist.
+    """
+    needed = {Resource.KEY: wanted.key}
+    if "catalog" in wanted.parts:
+        needed = {Resource.SERVICE: wanted.service, Resource.NODE: wanted.node}
+    if wanted.parts == PARTS:
+        needed = {each: "" for each in Resource if each not in _UNRECORDED}
+    for kind, name in needed.items():
+        if name and not access.rights.allows(kind, name, Level.READ):
+            return f"the token lacks {kind.value}:read on {quoted(name)}"
+        if not name and not access.rights.allows_below(kind, wanted.prefix or "", Level.READ):
+            return f"the token lacks {kind.value}:read on some of the selected objects"
+    return ""
 
 
 def parse_cursor(params: Query) -> Place | None:

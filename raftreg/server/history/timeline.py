@@ -14,6 +14,7 @@ from raftreg.core.history.records import PARTS, Part, Place, Record
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 from raftreg.http.access.permissions import Authorization
 from raftreg.server.access.permissions import shows_entry
+from raftreg.server.history.actor_filter import ActorFilter
 from raftreg.server.history.folder import Folder
 from raftreg.server.history.table import Table, Where, between, of_keys, of_nodes, of_service
 
@@ -39,7 +40,7 @@ class Filter:
     node: str = ""
     key: str = ""
     prefix: str | None = None
-    accessor: str = ""
+    actors: ActorFilter
     readable: Sequence[KeyRange]
 
     @property
@@ -51,7 +52,7 @@ class Filter:
 
     def conditions(self, part: Part) -> tuple[Where, list[Where]]:
         """Return a rough condition for SQL, and alternatives on the name, if there are any."""
-        where = Where("instr(body, ?)", (self.accessor.encode(),)) if self.accessor else Where()
+        where = self.actors.condition()
         if part == "keys" and len(self.readable) <= _RANGES_MAX:
             where &= reduce(or_, map(of_keys, self.readable), Where("0"))
         if self.parts == PARTS:
@@ -66,8 +67,7 @@ class Filter:
 
     def holds(self, record: Record) -> bool:
         """Return whether a record that SQL has selected meets the conditions."""
-        actor = record.actor
-        if self.accessor not in ("", actor.accessor, actor.reported and actor.reported.accessor):
+        if not self.actors.selected(record.actor):
             return False
         if record.kind == "erasure" and "catalog" not in self.parts:
             wanted = self.key or self.prefix or ""

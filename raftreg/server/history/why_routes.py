@@ -35,7 +35,7 @@ from raftreg.server.history.json import (
     with_cause,
 )
 from raftreg.server.history.moments import Present
-from raftreg.server.history.table import Where, mark_of, replacements_mark
+from raftreg.server.history.table import Where, mark_of, of_nodes, of_service, replacements_mark
 from raftreg.server.history.timeline import is_shown
 from raftreg.server.kv.routes import split_target
 
@@ -44,6 +44,10 @@ _PREFIX: Final = "/v1/history/why/"
 _DAY_MS: Final = 86_400_000
 _RECORDS_READ_MAX: Final = 1000
 _REPLACED_MAX: Final = 10
+_UNDONE: Final = (
+    "it was written to the catalog{} at index {}, but this host has an agent: register it there, "
+    "with `raftreg services register` or PUT /v1/agent/service/register"
+)
 
 
 @dataclass
@@ -55,6 +59,7 @@ class _Recorded:
         removals, gaps: Removals, the newest first, and gaps of the last day.
         has_more: There may be further removals.
         replacements: By node and id, the last day's changes of an address, the newest first.
+        registrations: By node and id, the catalog write of an instance that anti-entropy removed.
     """
 
     failures: dict[tuple[str, str], Record] = field(default_factory=dict)
@@ -62,6 +67,7 @@ class _Recorded:
     gaps: list[Span] = field(default_factory=list)
     has_more: bool = False
     replacements: dict[tuple[str, str], list[Record]] = field(default_factory=dict)
+    registrations: dict[tuple[str, str], Record] = field(default_factory=dict)
 
 
 class WhyRoutes(HistoryEndpoints):
@@ -84,7 +90,7 @@ class WhyRoutes(HistoryEndpoints):
         except (Busy, Gone) as error:
             problem = error.message
         removals = [each for each in recorded.removals if is_shown(each, access)]
-        removed = _removed(removals, found.value, access)
+        removed = _removed(removals, found.value, recorded, access)
         rows = await finish(listed(_instance(each, recorded, access) for each in found.value))
         body: WhyJson = {
             "Instances": rows + removed[:REMOVED_MAX],
@@ -118,7 +124,22 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
     for each in of_last_day(replacements_mark(name))[0]:
         replacements.setdefault((each.node, each.name), []).append(each)
     gaps = [gap for part, gap in folder.gaps(newest) if part == "catalog" and gap.to_ms >= day_ms]
-    return _Recorded(failures, removals, gaps, has_more, replacements)
+    return _Recorded(failures, removals, gaps, has_more, replacements, _undone(removals, folder))
+
+
+def _undone(removals: list[Record], folder: Folder) -> dict[tuple[str, str], Record]:
+    """Return `_Recorded.registrations` for the last removal of each instance."""
+    last, found = {(each.node, each.name): each for each in reversed(removals)}, {}
+    for key, each in last.items():
+        if each.actor.reported and each.actor.reported.cause == "anti-entropy":
+            where = Where("idx = ?", (each.born,)) & of_service(each.service) & of_nodes(key[:1])
+            for row, _ in folder.files["catalog"].table.select(where, "by_place", "idx, pos", 64)[
+                0
+            ]:
+                is_by_agent = row.actor.reported and row.actor.reported.node
+                if (row.kind, row.node, row.name) == ("instance", *key) and not is_by_agent:
+                    found[key] = row
+    return found
 
 
 def _instance(entry: ServiceEntry, recorded: _Recorded, access: Authorization) -> WhyInstanceJson:
@@ -153,7 +174,10 @@ def _replaced(
 
 
 def _removed(
-    removals: Iterable[Record], entries: list[ServiceEntry], access: Authorization
+    removals: Iterable[Record],
+    entries: list[ServiceEntry],
+    recorded: _Recorded,
+    access: Authorization,
 ) -> list[WhyInstanceJson]:
     """Return the instances that have not returned, each with its last removal."""
     seen = {(entry.service.node, entry.service.id) for entry in entries}
@@ -163,9 +187,14 @@ def _removed(
             seen.add((each.node, each.name))
             why = _reason("", "deregistered", each, access)
             why["Text"], why["Cause"] = with_cause(why["Text"], each, access)
+            reasons = [why]
+            if written := recorded.registrations.get((each.node, each.name)):
+                by = by_json(written.actor, access)
+                text = _UNDONE.format(f" by {by['Text']}" if by else "", written.index)
+                reasons.append(_reason("", text, None, access))
             found.append(
                 WhyInstanceJson(
-                    Node=each.node, ID=each.name, State="removed", Reasons=[why], Replaced=[]
+                    Node=each.node, ID=each.name, State="removed", Reasons=reasons, Replaced=[]
                 )
             )
     return found

@@ -26,7 +26,9 @@ def run(tmp_path):
 
 async def test_without_a_leader_a_stale_answer_names_its_gap(run):
     async def only_stale(request):
-        step = says({"Changes": [], "Gaps": [GAP, GAP | {"Of": ["other"]}]})
+        step = says(
+            {"Changes": [], "Hidden": "", "Unknown": "", "Gaps": [GAP, GAP | {"Of": ["other"]}]}
+        )
         return await (step if "stale" in request.query else fails(500, NoLeader.TEXT))(request)
 
     ran = await run("history --json --timeout=4s", only_stale)
@@ -35,7 +37,10 @@ async def test_without_a_leader_a_stale_answer_names_its_gap(run):
 
 @pytest.mark.parametrize(("options", "code"), [("", 0), ("--since=2019-01-01", 1)])
 async def test_the_beginning_is_a_gap_only_with_since(run, options, code):
-    ran = await run(f"history {options}", says({"Changes": [], "Gaps": [GAP | {"FromTime": None}]}))
+    ran = await run(
+        f"history {options}",
+        says({"Changes": [], "Hidden": "", "Unknown": "", "Gaps": [GAP | {"FromTime": None}]}),
+    )
     assert (ran.code, f"no records of keys before {END}" in ran.err) == (code, True)
 
 

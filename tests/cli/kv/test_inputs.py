@@ -26,7 +26,7 @@ async def test_each_command_on_an_empty_result(shell, client, tmp_path):
         ("list app/ --json", 0, "[]"),
         ("list app/ --keys --json", 0, "[]"),
         (f"list app/ --at {index} --json", 0, "[]"),
-        ("history app/", 0, "No change is recorded"),
+        ("history app/", 4, "no such change is recorded"),
         (f"undo {index}", 4, "no key"),
         ("export", 9, "would be empty"),
         (f"export /app/ --file {tmp_path}/out --at {index}", 9, "would be empty"),

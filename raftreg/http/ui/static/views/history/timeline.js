@@ -5,7 +5,7 @@ import { path } from "../../api.js";
 import { Page, useLive } from "../../parts.js";
 import { Gaps, Time, isOff, useOlder } from "./reads.js";
 
-const FILTERS = { service: "Service", node: "Node", prefix: "Key prefix", key: "Key", accessor: "Token accessor" };
+const FILTERS = { service: "Service", node: "Node", prefix: "Key prefix", key: "Key", by: "Person or host", accessor: "Token accessor" };
 
 /** `Fallback` is the view for a registry without a history. */
 export function Timeline({ params, Fallback }) {
@@ -23,7 +23,7 @@ export function Timeline({ params, Fallback }) {
       <${Gaps} gaps=${page.Gaps.filter((gap) => gap.FromTime)} />
       ${page.Changes.length
         ? html`<${ChangeTable} rows=${page.Changes}>${(row) => html`<${Linked} row=${row} />`}<//>`
-        : html`<p class="empty">No ${filters.length > 0 && "such "}change is ${live.isFiltered ? "visible" : "recorded"}${page.Cursor && " among the newest records"}.</p>`}
+        : html`<p class="empty">No ${filters.length > 0 && "such "}change is ${live.isFiltered || page.Hidden ? "visible" : "recorded"}${page.Cursor && " among the newest records"}${page.Unknown && `: ${page.Unknown}`}.</p>`}
       <${Gaps} gaps=${page.Gaps.filter((gap) => !gap.FromTime)} />${more}
     </section>`}
   <//>`;
@@ -64,8 +64,12 @@ function Linked({ row }) {
   const href = addressOf(row);
   const canUndo = ["key", "tree"].includes(row.Kind) && row.Action === "deleted";
   return html`<div class="row spread">${href ? html`<a href=${href}>${row.Text}</a>` : row.Text}
-    ${canUndo && html`<a class="undo" href="#/changes?undo=${row.Index}">Undo…</a>`}</div>`;
+    ${canUndo && html`<a class="undo" href="#/changes?undo=${row.Index}">Undo…</a>`}</div>
+    ${row.Differences?.map((each) => html`<div class="quiet">${each.Path}: ${valueOf(each.Old)} → ${valueOf(each.New)}</div>`)}
+    ${row.Cut && html`<div class="quiet">… cut: the record keeps no more</div>`}`;
 }
+
+const valueOf = (value) => JSON.stringify(value) ?? "none";
 
 /** Return the address of the changed object; "" if the page has no view for it. */
 function addressOf({ Kind, Name, Index, Service, Node }) {
