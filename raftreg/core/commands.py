@@ -27,6 +27,7 @@ from raftreg.core.access.invitations import (
     GrantSet,
     HostAdmit,
     HostForget,
+    HostPoliciesTrim,
     InvitationCreate,
     InvitationRevoke,
     PersonAdmit,
@@ -478,6 +479,7 @@ Command = (
     | LoginCommand
     | InvitationCreate
     | InvitationRevoke
+    | HostPoliciesTrim
     | HostAdmit
     | PersonAdmit
     | GrantSet

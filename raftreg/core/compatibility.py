@@ -6,15 +6,17 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.former_rules import FORMER_FIELDS
-from raftreg.core.levels import FIRST, LASTING_REVOCATIONS
+from raftreg.core.levels import FIRST, LASTING_REVOCATIONS, PEOPLE
 
 _NESTED = (tuple, msgspec.Struct)
 
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[tuple[type, str], int]] = {
     **FORMER_FIELDS,
+    **{(Invitation, name): PEOPLE for name in ("grants", "roles", "token_ttl_ms", "used_ms")},
     (RestoreChunk, "keep_entries"): LASTING_REVOCATIONS,
 }
 #: From this level on, `at_level` changes nothing.

@@ -36,6 +36,8 @@ FEATURES: Final = {
 
 #: Servers were started with settings that hold. Below it, the state may allow what they forbid.
 CLOSED_BY_DEFAULT: Final = 5
+#: People have own rights and recorded uses, and the policies of invited hosts end with them.
+PEOPLE: Final = 5
 #: An outside service keeps its TLS while it has instances.
 LASTING_TLS: Final = 5
 #: A restore can keep the configuration entries, and keeps the default policy `deny`.

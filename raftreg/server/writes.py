@@ -183,7 +183,7 @@ class Writes:
         """
         declared = DECLARATIONS[type(command)]
         if self._machine.state.level < levels.NEWEST:
-            await self._require_level(declared.level)
+            await self.require_level(declared.level)
         state = self._machine.state
         refused = declared.refusal(state, command) or declared.flaw_refusal(state, command)
         if refused is not None:
@@ -210,7 +210,7 @@ class Writes:
             raise RefusedByRules(outcome.result)
         return outcome
 
-    async def _require_level(self, needed: int) -> None:
+    async def require_level(self, needed: int) -> None:
         """Refuse a write below a feature level, and any write below `levels.OLDEST`.
 
         A server that has just started may not have applied the cluster's level yet, and a new

@@ -58,7 +58,8 @@ LIMITED = {
 #: The commands that no life needs, by reason.
 NOT_IN_A_LIFE = {
     "they replace one row": "AclBootstrap AclConfigure AuthoritySet HistoryConfigure RestoreChunk",
-    "they only update or delete": "AbsentForget AbsentSuspend LoginUse VersionsTrim",
+    "they only update or delete": "AbsentForget AbsentSuspend HostPoliciesTrim LoginUse "
+    "VersionsTrim",
     "they need another cluster": "DatacenterAdd DatacenterGrant DatacenterRefresh DatacenterRemove "
     "KeysCopy RequestClaim SharedKeysSet",
 }

@@ -75,6 +75,7 @@ ROWS = [
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
     "core.access.invitation_writes.INVITATIONS_MAX "
     "schema.access.joining.ADDRESSES_MAX SERVICES_MAX",
+    "RIGHTS_MAX",
     "core.access.host_writes.GRANTS_MAX schema.access.joining.SERVICES_MAX",
     "server.access.recent_counts.REFUSALS_MAX",
     "http.access.denials.GROUPS_MAX",

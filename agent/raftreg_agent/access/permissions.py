@@ -78,6 +78,7 @@ def require_registration(
     for row in written.values():
         for name in written_services(row):
             access.require(Resource.SERVICE, name, Level.WRITE)
+    access.require_placement(local.node.name)
     for row in written.values():
         replaced = local.state.services.get(row.id)
         if replaced is not None and replaced.row.name != row.name:
@@ -142,6 +143,7 @@ def require_check_content(
     Raises:
         PermissionDenied: A permission is missing.
     """
+    access.require_placement(local.node.name)
     if is_reserved_for_other(check.check_id, check.service_id):
         access.require(Resource.NODE, local.node.name, Level.WRITE)
     if check.kind is CheckKind.ALIAS:

@@ -45,10 +45,25 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 
 @click.command()
 @click.option("--server", is_flag=True, help="Invite a server, which gets all secrets.")
+@click.option("--user", type=not_blank, metavar="NAME", help="Invite a person, with these rights:")
 @click.option(
-    "--user", type=not_blank, metavar="NAME", help="Invite a person, who may then do everything."
+    "--owner-of",
+    multiple=True,
+    metavar="SERVICE",
+    help="Its entries, intentions to it, rollouts, and the keys below app/SERVICE/. Repeatable.",
 )
-@click.option("--read-only", is_flag=True, help="With --user: the person may only read.")
+@click.option("--auditor", is_flag=True, help="Read configuration and history, but no key's value.")
+@click.option("--role", "roles", multiple=True, metavar="ROLE", help="Those of a role. Repeatable.")
+@click.option("--read-only", is_flag=True, help="Read everything, also all keys.")
+@click.option("--admin", is_flag=True, help="Do everything, as when no right is named.")
+@click.option(
+    "--token-ttl",
+    "token_ttl_s",
+    callback=_ttl_s,
+    default="never",
+    metavar="DURATION|never",
+    help="Time after the person's join at which their token ends.  [default: never]",
+)
 @click.option(
     "--uses",
     callback=_uses,
@@ -83,7 +98,7 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 @harmless
 @with_client
 async def create(
-    call: Call, /, no_keys: bool, addresses_in_word: tuple[str, ...], **terms: Any
+    call: Call, /, no_keys: bool, admin: bool, addresses_in_word: tuple[str, ...], **terms: Any
 ) -> None:
     """Print an invitation, with which `raftreg join` adds a host or a person to this cluster.
 
@@ -91,12 +106,20 @@ async def create(
     `raftreg invite revoke ID` revokes one.
     """
     body = InviteBody(keys=not no_keys, addresses=addresses_in_word, **terms)
+    if admin and (body.names_rights or not body.user):
+        raise click.UsageError("--admin needs --user, and no other right")
     response = await call.client.request("PUT", INVITATIONS_PATH, json=body)
     made: InvitationJson = response.json(InvitationJson)
     if call.output is Output.TABLE:
         kind = "server" if made.server else "host"
         hosts = counted(made.uses_max, kind) if made.uses_max else f"any number of {kind}s"
-        text = f"Invitation {made.id} is for {_person(made) or hosts}, and expires {_end(made)}."
+        end = _end(made.expires)
+        text = f"Invitation {made.id} is for {_person(made) or hosts}, and expires {end}."
+        if body.token_ttl_s:
+            text += f" The token ends {duration_text(body.token_ttl_s)} after the join."
+        if made.user and not body.names_rights:
+            hint = "" if admin else " For less, revoke it, and use --owner-of, --auditor or --role."
+            click.echo(f"{made.user} may do everything, and read all secrets.{hint}", err=True)
         step = (
             "On their machine, run `raftreg join`"
             if made.user
@@ -123,7 +146,10 @@ invite.add_command(create)
 )
 @with_client
 async def list_invitations(call: Call, with_ended: bool) -> None:
-    """List the valid invitations, and those by which people have a token."""
+    """List the valid invitations, and those by which people have a token.
+
+    A person is shown with the rights that their token has now, its end and its last use.
+    """
     response = await call.client.request("GET", INVITATIONS_PATH)
     listed: list[InvitationJson] = response.json(list[InvitationJson])
     found = [
@@ -137,15 +163,16 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
             "datacenter" if each.datacenter else _person(each) or _role(each),
             "servers gone" if each.status == "valid" and each.servers == () else each.status,
             f"{each.uses} of {each.uses_max or 'any'}",
-            _end(each) if each.status == "valid" else "-",
-            " ".join(each.services) or ("-" if each.datacenter else "any"),
+            _end(each.expires) if each.status == "valid" else "-",
+            " ".join(each.services) or ("-" if each.datacenter or each.user else "any"),
             "yes" if each.may_replace else "no",
             " ".join(each.used_by) or "-",
+            _token(each),
         )
         for each in found
     ]
     headers = ("ID", "FOR", "STATUS", "USES", "EXPIRES", "SERVICES", "MAY REPLACE", "USED BY")
-    call.show(found, columns(headers, rows, "There are no invitations."))
+    call.show(found, columns((*headers, "TOKEN"), rows, "There are no invitations."))
 
 
 @invite.command()
@@ -166,13 +193,25 @@ async def revoke(call: Call, invitation_id: str) -> None:
 
 
 def _person(invitation: InvitationJson) -> str:
-    return invitation.user + (" (read-only)" if invitation.read_only else "")
+    rights = ", ".join(invitation.rights)
+    return f"{invitation.user} ({rights})" if rights else invitation.user
+
+
+def _token(invitation: InvitationJson) -> str:
+    """Return the end and the last use of a person's token; "-" if there is no such token."""
+    if not (invitation.user and invitation.used_by):
+        return "-"
+    end = f"ends {_end(invitation.token_expires)}"
+    if invitation.unused_s is None:
+        return end
+    days = invitation.unused_s // 86_400
+    return f"{end}, used {f'{days}d ago' if days else 'within a day'}"
 
 
 def _role(invitation: InvitationJson) -> str:
     return "server" if invitation.server else "agent"
 
 
-def _end(invitation: InvitationJson) -> str:
-    left_s = round(invitation.expires - SystemClock().wall(), -1)
-    return f"in {duration_text(max(left_s, 1))}" if invitation.expires else "never"
+def _end(expires: float) -> str:
+    left_s = round(expires - SystemClock().wall(), -1)
+    return f"in {duration_text(max(left_s, 1))}" if expires else "never"

@@ -16,7 +16,7 @@ from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
-from raftreg.errors import NoLeader, RaftregError
+from raftreg.errors import Forbidden, NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, OUTSIDE_NODE_PREFIX, SERF_HEALTH
 from raftreg.problems.comparisons import ages_s
 from raftreg.problems.json import ProblemListJson, ProblemsJson
@@ -48,7 +48,8 @@ async def status(call: Call) -> int:
     """Show the problems of the cluster with their remedies, then leader, servers and hosts.
 
     Works with a server or an agent, also without a leader. Exit code 0 without problems, 1 with
-    problems or until a restart has settled, 6 without a leader.
+    problems or until a restart has settled, 6 without a leader. Parts that the token may not read
+    are named as unknown.
     """
     seen = await _observe(call)
     code = exit_code(seen)
@@ -73,6 +74,10 @@ async def _observe(call: Call) -> Observation:
     try:
         own = await call.client.agent.self()
     except RaftregError as error:
+        is_refused = isinstance(error, Forbidden)
+        if is_refused and _json(await _get(call, "/v1/catalog/nodes", stale=True), []):
+            known = {"Config": {"NodeName": report.node, "Server": report.server}}
+            return msgspec.structs.replace(await _observe_all(call, known, report), hides_host=True)
         if all(problem.warning for problem in report.problems):
             raise
         return _only_problems(report, error, _json(await _get(call, "/v1/status/leader"), ""))

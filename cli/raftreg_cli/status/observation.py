@@ -28,6 +28,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         own_problems: Problems that `asked` reports about its host.
         failure_code: Exit code of the error by which all that needs a permission is unknown; 0 for
             none.
+        hides_host: The token lacks `agent:read` on `asked`, so `own_problems` are not all.
         lacks_lists: A request for the hosts, services, checks or problems has failed.
         hosts: Number of hosts in the catalog.
         silent_hosts: Hosts whose agents do not renew their leases.
@@ -55,6 +56,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     listing: ProblemListJson | None = None
     own_problems: tuple[Problem, ...] = ()
     failure_code: int = 0
+    hides_host: bool = False
     lacks_lists: bool = False
     hosts: int = 0
     silent_hosts: tuple[str, ...] = ()
@@ -83,6 +85,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         """True if the data on hosts and services follow the leader."""
         is_frozen = self.age_s > OLD_S or self.reports("view_frozen", "view_empty")
         return self.leader is not None and not is_frozen and not self.lacks_lists
+
+    @property
+    def hides_servers(self) -> bool:
+        """True if the servers are unknown because the token reads hosts, but not all else."""
+        is_limited = self.listing is not None and not self.listing.complete
+        return is_limited and self.hosts > 0 and not self.servers
 
     def reports(self, *codes: str) -> bool:
         """Return whether the host reports a problem with one of these codes."""

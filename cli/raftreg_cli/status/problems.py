@@ -62,7 +62,11 @@ def _merged(seen: Observation) -> list[ListedProblemJson]:
     own = [problem_json(each, since=since.get(each.code, "")) for each in _own(seen)]
     if seen.failure_code:
         return own
-    listed = [each for each in known if each.host != seen.asked]
+    listed = [
+        each
+        for each in known
+        if each.host != seen.asked or (seen.hides_host and not seen.reports(each.code))
+    ]
     is_complete = listing is not None and listing.complete and seen.leader is not None
     servers, rest = ((), ()) if is_complete else (_of_servers(seen), _of_catalog(seen))
     found = list(map(problem_json, servers))
@@ -106,6 +110,8 @@ def _of_servers(seen: Observation) -> Iterator[Problem]:
 
 def _without_servers(seen: Observation) -> Iterator[Problem]:
     """Yield why the servers are unknown, unless the host tells it itself."""
+    if seen.hides_servers:
+        return
     if seen.leader is not None:
         fact = "The servers can't be listed: the token lacks operator:read, or they are too slow."
         yield Problem("state_unknown", fact, "")

@@ -54,6 +54,14 @@ def _unseen(seen: Observation) -> list[str]:
     return [f"{omitted} more problems or warnings, beyond the list's length"] if omitted else []
 
 
+def _hidden(seen: Observation) -> Iterator[str]:
+    """Yield the parts that are left out, with the permission that each needs."""
+    if seen.hides_servers:
+        yield "the servers: needs operator:read"
+    if seen.hides_host:
+        yield f"the version of {seen.asked}, and details of its problems: needs agent:read"
+
+
 def _first(found: Sequence[ListedProblemJson]) -> Iterator[str]:
     """Yield the texts of the first problems. A frequent code hides no other one."""
     counts, turns = Counter[str](), []
@@ -92,7 +100,7 @@ def _parts(seen: Observation) -> Iterator[str]:
         ("Joined", [summary(other) for other in seen.datacenters]),
         ("Warnings", _first([each for each in rows(seen) if each.warning])),
         ("Paused", seen.maintenance[:PROBLEMS_MAX]),
-        ("Unknown", _unseen(seen)),
+        ("Unknown", [*_unseen(seen), *_hidden(seen)]),
     ):
         for number, text in enumerate(texts):
             yield _line("" if number else label, text)

@@ -5,12 +5,13 @@ import shlex
 from typing import Final
 
 from raftreg.client.access.client_file import ClientFile, user_name
+from raftreg.model import SERVER_SERVICE
 
 #: Part of each refusal that names a permission.
 LACKS: Final = "lacks permission"
 #: Start of the refusal of an unknown token.
 UNKNOWN_TOKEN: Final = "ACL not found"
-_PERMISSION: Final = re.compile(rf"""{LACKS} '(\w+):\w+'(?: on "(.*?)")?""")
+_PERMISSION: Final = re.compile(rf"""{LACKS} '(\w+):(\w+)'(?: on "(.*?)")?""")
 _SERVICE: Final = re.compile(r"(\w[\w.-]*?)(?:-sidecar-proxy)?$", re.ASCII)
 _KEY: Final = re.compile(r"(?:^|[ '])app/(\w[\w.-]*)(?:[/ ']|$)", re.ASCII)
 #: Commands in a text that need root: on this host, or else on a server.
@@ -38,10 +39,11 @@ def token_remedy(
     if file is None or not (found or is_unknown):
         return ""
     if not file.is_of_host:
-        return (
-            "For a new token, get an invitation (`sudo raftreg invite --user NAME` on a server), "
-            "and run `raftreg leave` and `raftreg join` here."
-        )
+        wanted = "For a new token, get an invitation"
+        if found:
+            right = _least_right(found[1], found[2], found[3] or "")
+            wanted = f"For that, ask an administrator for an invitation that also has {right}"
+        return f"{wanted}, and run `raftreg leave` and `raftreg join` here."
     grant = f"`sudo raftreg grant {{}} --user {shlex.quote(user_name())}`".format
     if found is None:
         if file.grant_file():
@@ -52,7 +54,7 @@ def token_remedy(
         return "The invitation of this host does not allow that" + (
             "." if is_local else f": run it {sudo}."
         )
-    resource, name = found[1], found[2] or ""
+    resource, name = found[1], found[3] or ""
     named = {
         "service": _SERVICE.match(name),
         "key": _KEY.match(name),
@@ -62,6 +64,18 @@ def token_remedy(
         return f"To allow it, run {grant(service[1])}."
     other = f", or use keys below app/SERVICE/ after {grant('SERVICE')}"
     return f"Run it {sudo}{other if resource in {'key', 'session'} else ''}."
+
+
+def _least_right(resource: str, level: str, name: str) -> str:
+    """Return the narrowest option of `raftreg invite --user` that gives a permission."""
+    service = _KEY.match(name) if resource == "key" else None
+    if resource in {"service", "intention"} and level == "write":
+        service = _SERVICE.match(name)
+    if service and service[1] != SERVER_SERVICE:
+        return f"`--owner-of {service[1]}`"
+    if resource == "acl":
+        return "`--auditor`" if level == "read" else "`--admin`"
+    return f"a `--role` with {resource}:{level}"
 
 
 def with_sudo(text: str, file: ClientFile | None) -> str:

@@ -24,6 +24,9 @@ HOST_LOOKUP: Final = "builtin/host-lookup"
 #: Templates for the sessions of a host, and for the keys of a service.
 HOST_SESSIONS: Final = "builtin/host-sessions"
 SERVICE_KEYS: Final = "builtin/service-keys"
+#: Templates for people: the owner of a service, and a reader of configuration and history.
+SERVICE_OWNER: Final = "builtin/service-owner"
+AUDITOR: Final = "builtin/auditor"
 #: The keys of a service are below this prefix and its name, as in `app/web/`.
 APP_KEYS: Final = "app/"
 #: Stands for the name in a template.
@@ -68,6 +71,7 @@ _STATUS: Final = (
     Rule(Resource.QUERY, "", True, Level.READ),
     Rule(Resource.OPERATOR, "", False, Level.READ),
 )
+_KEYS: Final = Rule(Resource.KEY, f"{APP_KEYS}{_NAME}/", True, Level.WRITE)
 
 
 def _service(name: str) -> tuple[Rule, ...]:
@@ -119,7 +123,21 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
     ),
     HOST_LOOKUP: (Rule(Resource.AGENT, _NAME, False, Level.READ), *_STATUS),
     HOST_SESSIONS: (Rule(Resource.SESSION, _NAME, False, Level.WRITE),),
-    SERVICE_KEYS: (Rule(Resource.KEY, f"{APP_KEYS}{_NAME}/", True, Level.WRITE),),
+    SERVICE_KEYS: (_KEYS,),
+    SERVICE_OWNER: (
+        Rule(Resource.SERVICE, _NAME, False, Level.WRITE),
+        Rule(Resource.SERVICE, f"{_NAME}-sidecar-proxy", False, Level.WRITE),
+        Rule(Resource.INTENTION, _NAME, False, Level.WRITE),
+        _KEYS,
+        *_STATUS,
+    ),
+    # Without events, whose payloads are data like the values of keys.
+    AUDITOR: (
+        Rule(Resource.ACL, "", False, Level.READ),
+        Rule(Resource.AGENT, "", True, Level.READ),
+        Rule(Resource.SESSION, "", True, Level.READ),
+        *_STATUS,
+    ),
 }
 
 

@@ -18,6 +18,7 @@ from raftreg.core.access.invitations import (
     GrantSet,
     HostAdmit,
     HostForget,
+    HostPoliciesTrim,
     InvitationCreate,
     InvitationRevoke,
     PersonAdmit,
@@ -25,6 +26,7 @@ from raftreg.core.access.invitations import (
 from raftreg.core.access.records import AclToken
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.declaration import COUNTER_MAX, Declaration
+from raftreg.core.levels import PEOPLE
 from raftreg.core.limits import effort
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -65,6 +67,9 @@ COMMANDS: Final = (
     Declaration(AclRoleDelete, writes.delete_role),
     Declaration(InvitationCreate, invitation_writes.create, flaw=_invitation_flaw),
     Declaration(InvitationRevoke, invitation_writes.revoke),
+    Declaration(
+        HostPoliciesTrim, invitation_writes.trim_policies, level=PEOPLE, effort=effort.unknown
+    ),
     Declaration(
         HostAdmit,
         invitation_writes.admit,

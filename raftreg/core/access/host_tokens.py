@@ -5,6 +5,7 @@ taken, also while a host is stopped and not in the catalog.
 """
 
 import hashlib
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -27,6 +28,9 @@ from raftreg.core.changes import fold
 from raftreg.model import SERVER_SERVICE
 
 POLICY_NAME: Final = "joined-hosts"
+_FOR_SERVICES: Final = "Services that invited hosts may register"
+_FOR_KEYS: Final = "Keys that invited hosts may use"
+_NARROW_NAME: Final = re.compile(rf"{POLICY_NAME}-[0-9a-f]{{8}}(-keys)?")
 #: Start of the description of the token for requests that have none.
 LOOKUPS_ON: Final = "look-ups on "
 
@@ -62,6 +66,24 @@ def grant_accessor(node: str, user: str) -> str:
 def person_accessor(invitation_id: str) -> str:
     """Return the accessor of the token that a person gets by an invitation."""
     return _id_of(f"person {invitation_id}")
+
+
+def is_of_person(token: AclToken) -> bool:
+    """Return whether a person got a token by an invitation."""
+    invitation = token.origin.invitation
+    return bool(invitation) and token.accessor == person_accessor(invitation)
+
+
+def policy_ids(services: Sequence[str]) -> tuple[str, str]:
+    """Return the ids of the policies for hosts with these services, and for their keys."""
+    own = _id_of(f"services {' '.join(sorted(set(services)) or '*')}")
+    return own, _id_of(f"keys {own}")
+
+
+def is_of_narrow_hosts(policy: AclPolicy) -> bool:
+    """Return whether an invitation for certain services has made a policy, and has named it."""
+    is_described = policy.description in (_FOR_SERVICES, _FOR_KEYS)
+    return is_described and _NARROW_NAME.fullmatch(policy.name) is not None
 
 
 def lookup_secret(secret: str) -> str:
@@ -113,12 +135,15 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
 
 def person_admit(invitation: Invitation, secret: str, now_ms: int) -> PersonAdmit:
     """Return the command that admits the person of an invitation; see `host_admit`."""
+    everything = Grants(policies=(READ_ONLY_ID if invitation.read_only else MANAGEMENT_ID,))
     token = AclToken(
         accessor=person_accessor(invitation.id),
         secret_hash=hash_secret(secret),
         description=f"person {invitation.user}",
-        grants=Grants(policies=(READ_ONLY_ID if invitation.read_only else MANAGEMENT_ID,)),
+        grants=everything if invitation.grants is None else invitation.grants,
+        roles=invitation.roles,
         created_ms=now_ms,
+        expires_ms=invitation.token_ttl_ms and now_ms + invitation.token_ttl_ms,
         origin=Origin(holder=invitation.user, invitation=invitation.id),
     )
     return PersonAdmit(secret_hash=invitation.secret_hash, token=token)
@@ -147,13 +172,13 @@ def granted_token(
 
 def _policy(names: list[str]) -> AclPolicy:
     """Return the policy of all hosts that may register these services."""
-    policy_id = _id_of(f"services {' '.join(names)}")
+    policy_id = policy_ids(names)[0]
     # The instances of this service tell agents where the servers are.
     servers = Rule(Resource.SERVICE, SERVER_SERVICE, False, Level.READ)
     return AclPolicy(
         id=policy_id,
         name=POLICY_NAME if names == ["*"] else f"{POLICY_NAME}-{policy_id[:8]}",
-        description="Services that invited hosts may register",
+        description=_FOR_SERVICES,
         rules=rules_text((*_service_rules(names), servers)),
     )
 
@@ -165,9 +190,9 @@ def _keys_policy(services: AclPolicy, names: Sequence[str]) -> AclPolicy:
     """
     prefixes = (name[:-1] if name.endswith("*") else f"{name}/" for name in names)
     return AclPolicy(
-        id=_id_of(f"keys {services.id}"),
+        id=policy_ids(names)[1],
         name=f"{services.name}-keys",
-        description="Keys that invited hosts may use",
+        description=_FOR_KEYS,
         rules=rules_text(
             Rule(Resource.KEY, APP_KEYS + each, True, Level.WRITE) for each in prefixes
         ),

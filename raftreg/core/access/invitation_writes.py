@@ -4,11 +4,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.core import levels
 from raftreg.core.access import host_writes, writes
-from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
-from raftreg.core.access.host_tokens import person_accessor
+from raftreg.core.access.commands import AclPolicyDelete, AclPolicySet, AclTokenDelete, AclTokenSet
+from raftreg.core.access.host_tokens import (
+    is_of_narrow_hosts,
+    is_of_person,
+    person_accessor,
+    policy_ids,
+)
 from raftreg.core.access.invitations import (
     HostAdmit,
+    HostPoliciesTrim,
     Invitation,
     InvitationCreate,
     InvitationRevoke,
@@ -69,6 +76,46 @@ def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
                     state, AclTokenDelete(accessors=(person_accessor(row.id),)), changes
                 )
     return row is not None
+
+
+def unneeded_policies(state: State, now_ms: int) -> list[str]:
+    """Return the policies of invited hosts that nothing links to, and no valid invitation needs.
+
+    An edited policy also outlasts the expiry of an invitation: the clock may be wrong, and the next
+    host would get the policy without the edit.
+    """
+    table = state.acl
+    found = {row.id: row for row in table.policies.values() if is_of_narrow_hosts(row)}
+    if not found:  # most clusters need no scan of their tokens
+        return []
+    linking = (*table.tokens.values(), *table.roles.values())
+    needed = {each for row in linking for each in row.grants.policies}
+    others = [row.terms for row in state.datacenters.values()]
+    others += (row.datacenter for row in state.invitations.values() if row.datacenter)
+    needed.update(each for terms in others for each in terms.policies)
+    bound = {rule.bind_name.lower() for rule in state.logins.rules.values()}
+    for row in state.invitations.values():
+        for policy in filter(None, map(found.get, policy_ids(row.services))):
+            is_edited = policy.modify_index != policy.create_index
+            if row.standing(0 if is_edited else now_ms) is Standing.VALID:
+                needed.add(policy.id)
+    return sorted(row.id for row in found.values() if not (row.id in needed or row.name in bound))
+
+
+def trim_policies(state: State, command: HostPoliciesTrim, changes: Changes) -> bool:
+    """Delete a batch of the `unneeded_policies`."""
+    with changes.because(Cause("no host or invitation needs it")):
+        for each in unneeded_policies(state, command.now_ms)[: writes.DELETED_TOGETHER_MAX]:
+            writes.delete_policy(state, AclPolicyDelete(id=each), changes)
+    return True
+
+
+def tracked_invitation(state: State, accessor: str) -> Invitation | None:
+    """Return the invitation that records the uses of a token; None unless it is a person's."""
+    token = state.acl.tokens.get(accessor)
+    if state.level < levels.PEOPLE or token is None or not is_of_person(token):
+        return None
+    return state.invitations.get(token.origin.invitation)
 
 
 def invitation_with(state: State, secret_hash: bytes) -> Invitation | None:

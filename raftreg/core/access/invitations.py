@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.access.records import AclPolicy, AclToken
+from raftreg.core.access.records import AclPolicy, AclToken, Grants
 from raftreg.core.datacenters.records import Terms
 
 _ID_BYTES: Final = 6
@@ -33,7 +33,11 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         may_replace: A host may take the name of one whose lease has ended.
         keys: These hosts may use their own sessions, and the keys of their services.
         user: Name of the person whom it admits in place of hosts.
-        read_only: That person may only read.
+        read_only: That person may read everything.
+        grants, roles: Rights of that person, with roles by id. If `grants` is None, they are all
+            rights, unless `read_only`.
+        token_ttl_ms: Lifetime of that person's token; 0: no end.
+        used_ms: Cluster time of the last recorded use of that token; None: no record yet.
         datacenter: Terms for the datacenter that it admits in place of hosts.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
         addresses: Those in its text, if all were addresses of servers; otherwise empty.
@@ -53,6 +57,10 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: int = 0
     expires_ms: int = 0
     addresses: tuple[str, ...] = ()
+    grants: Grants | None = None
+    roles: tuple[str, ...] = ()
+    token_ttl_ms: int = 0
+    used_ms: int | None = None
 
     @property
     def id(self) -> str:
@@ -90,6 +98,12 @@ class InvitationRevoke(
     """
 
     id: str
+
+
+class HostPoliciesTrim(msgspec.Struct, frozen=True, kw_only=True, tag="host-policies-trim"):
+    """Deletes policies of invited hosts that nothing needs at `now_ms`. The result is True."""
+
+    now_ms: int
 
 
 class HostAdmit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="host-admit"):

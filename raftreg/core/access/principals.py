@@ -10,7 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache, Pool, weigh
-from raftreg.core.access.builtin import expanded, is_valid_in
+from raftreg.core.access.builtin import SERVICE_OWNER, expanded, is_valid_in
+from raftreg.core.access.host_tokens import is_of_person
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
@@ -70,6 +71,8 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         only_own_sessions: The token is a grant, and no policy lets it write sessions.
         is_scoped: One of its policies, identities or templates is only for certain datacenters.
         is_node: It has a node identity of this datacenter.
+        is_person: An invitation has made it for a person.
+        is_owner: It has the template for the owner of a service.
         find_rights: Returns its rights in another datacenter; None: they are the same.
     """
 
@@ -85,6 +88,8 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     only_own_sessions: bool = False
     is_scoped: bool = False
     is_node: bool = False
+    is_person: bool = False
+    is_owner: bool = False
     find_rights: Callable[[str], Rights] | None = None
     _elsewhere: dict[str, Principal] = {}
 
@@ -130,7 +135,7 @@ class Principals:
         datacenter: The setting `datacenter`. Grants may name this one by it, or by its public name.
 
     Attributes:
-        used: Accessors of the tokens of logins that were found by their secret.
+        used: Accessors of the tokens of logins and people that were found by their secret.
         accepted: Accessors of the last valid tokens that were new here, by the hash of the secret.
     """
 
@@ -159,9 +164,10 @@ class Principals:
         """Return the principal of a secret by its hash; None as for `find`."""
         table = self._find_table()
         token = table.token_with(secret_hash)
-        if token is not None and token.origin.method:
+        found = self._principal(table, token, now_ms)
+        if token is not None and (token.origin.method or (found and found.is_person)):
             self.used.add(token.accessor)
-        return self._principal(table, token, now_ms)
+        return found
 
     def take_used(self) -> list[str]:
         """Empty `used`, and return its tokens that still exist."""
@@ -191,6 +197,7 @@ class Principals:
 
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
         nodes = (it.datacenter for each in _grants_of(table, token) for it in each.node_identities)
+        templates = (it for each in _grants_of(table, token) for it in each.templated_policies)
         return Principal(
             accessor=token.accessor,
             description=token.label,
@@ -205,6 +212,8 @@ class Principals:
             only_own_sessions=bool(token.origin.parent) and not self._writes_sessions(table, token),
             is_scoped=any(map(_is_scoped, rows)),
             is_node=any(is_valid_in((each,), *self._names()) for each in nodes),
+            is_person=is_of_person(token),
+            is_owner=any(each.template == SERVICE_OWNER for each in templates),
             find_rights=partial(self._rights_elsewhere, token),
         )
 

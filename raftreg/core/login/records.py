@@ -95,7 +95,7 @@ class Login(msgspec.Struct, frozen=True, kw_only=True, tag="login"):
 
 
 class LoginUse(msgspec.Struct, frozen=True, kw_only=True, tag="login-use"):
-    """Records that tokens of logins are in use now. The result is True."""
+    """Records that tokens of logins or people are in use now. The result is True."""
 
     accessors: tuple[str, ...]
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
+from raftreg.core.access.invitation_writes import tracked_invitation
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.changes import Cause, Changes, Note, action_of
 from raftreg.core.login.records import (
@@ -130,4 +131,6 @@ def record_use(state: State, command: LoginUse, changes: Changes) -> bool:
             state.logins.used_ms[accessor] = state.time_ms
         elif accessor == ANY_TOKEN:
             state.logins.any_used_ms = state.time_ms
+        elif row := tracked_invitation(state, accessor):
+            state.invitations[row.id] = replace(row, used_ms=state.time_ms)
     return True

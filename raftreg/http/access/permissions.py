@@ -220,6 +220,15 @@ class Authorization:
                 "Permission denied: the host of this token has long been absent: start its agent"
             )
 
+    def require_placement(self, node: str) -> None:
+        """Check that the caller may put an instance or a check on a node; see `require`.
+
+        The owner of a service needs `node:write`. A host runs checks with its own access to the
+        network, and shows their output; and an instance takes an id from the host's programs.
+        """
+        if self.principal is not None and self.principal.is_owner:
+            self.require(Resource.NODE, node, Level.WRITE)
+
     def require_below(self, resource: Resource, prefix: str, level: Level) -> None:
         """Check a permission for all names with a prefix, existing or not.
 

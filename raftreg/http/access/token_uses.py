@@ -1,4 +1,4 @@
-"""Reports the tokens of logins that a process sees in use. Tokens without a report expire."""
+"""Reports the tokens of logins and people that a process sees in use. Unused logins expire."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

@@ -15,6 +15,8 @@ PREFIX: Final = "rr1-"
 WORD_CHARS_MAX: Final = 16 * 1024
 ADDRESSES_MAX: Final = 16
 SERVICES_MAX: Final = 256
+#: Services of an owner, and roles, in one invitation.
+RIGHTS_MAX: Final = 64
 CA_PATH: Final = "/v1/acl/join/ca"
 JOIN_PATH: Final = "/v1/acl/join"
 INVITATIONS_PATH: Final = "/v1/acl/invitations"
@@ -115,8 +117,13 @@ class InviteBody(
         may_replace: A host may take the name of one whose lease has expired. A server always may.
         addresses: Addresses at which the hosts reach servers. Default: those of the servers.
         keys: Its hosts may use their own sessions, and the keys below `app/SERVICE/`.
-        user: Name of a person. It then admits no host, and gives one management token.
-        read_only: That person's token may read everything, and change nothing.
+        user: Name of a person. It then admits no host, and gives one token. That token may do
+            everything, unless one of the next four fields names its rights.
+        read_only: That person may read everything, also all keys.
+        owner_of: Services that the person owns: see the template `builtin/service-owner`.
+        auditor: The person reads configuration and history, but no values of keys.
+        roles: Names of roles of the person.
+        token_ttl_s: Seconds after the join at which the person's token ends; 0: never.
     """
 
     server: bool = False
@@ -130,6 +137,17 @@ class InviteBody(
     keys: bool = True
     user: _User | None = None
     read_only: bool = False
+    owner_of: Annotated[tuple[str, ...], msgspec.Meta(max_length=RIGHTS_MAX)] = ()
+    auditor: bool = False
+    roles: Annotated[tuple[str, ...], msgspec.Meta(max_length=RIGHTS_MAX)] = ()
+    token_ttl_s: Annotated[float, msgspec.Meta(ge=0, le=1 << 32)] = msgspec.field(
+        default=0.0, name="TokenTTLSeconds"
+    )
+
+    @property
+    def names_rights(self) -> bool:
+        """True if the person does not get all rights."""
+        return bool(self.read_only or self.owner_of or self.auditor or self.roles)
 
 
 class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -142,6 +160,10 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
         datacenter: Public name of this datacenter, if it invites another one.
         servers: Its addresses that servers still have. Null if that is unknown, as for names.
         replaces: The only datacenter that its holder may replace.
+        rights: Those that the person's token has now, or will get, such as `owner of web`.
+        token_expires: End of that token, like `Expires`; 0 also without a token.
+        unused_s: Time since its last recorded use. Uses are recorded about daily. It counts while
+            the cluster runs, at most since feature level 5. Null: no record.
     """
 
     id: str = msgspec.field(name="ID")
@@ -160,6 +182,9 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     datacenter: str = ""
     servers: tuple[str, ...] | None = None
     replaces: str = ""
+    rights: tuple[str, ...] = ()
+    token_expires: float = 0.0
+    unused_s: int | None = msgspec.field(default=None, name="UnusedSeconds")
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

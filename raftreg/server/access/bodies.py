@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.access.builtin import TEMPLATES
+from raftreg.core.access.builtin import SERVICE_OWNER, TEMPLATES
 from raftreg.core.access.records import (
     AclPolicy,
     AclRole,
@@ -24,6 +24,7 @@ from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.terraform import UNKNOWN_VALUE
+from raftreg.model import SERVER_SERVICE
 from raftreg.schema.fields import seconds
 from raftreg.server.access.json import (
     GrantsJson,
@@ -113,6 +114,12 @@ def template_of(template: str, name: str) -> TemplatedPolicy:
     if template not in TEMPLATES:
         known = ", ".join(TEMPLATES)
         raise InvalidRequest(f"unknown templated policy {quoted(template)}: there are {known}")
+    is_foreign = name.lower() == SERVER_SERVICE or name.lower().endswith("-sidecar-proxy")
+    if template == SERVICE_OWNER and (is_foreign or not IDENTITY.match(name)):
+        raise InvalidRequest(
+            f"{quoted(name)} can have no owner: name one service, without * or /, which is no "
+            f"sidecar and not {SERVER_SERVICE}"
+        )
     if has_variable(template) and not IDENTITY.match(name):
         raise InvalidRequest(f"templated policy {quoted(template)} needs the name of its object")
     return TemplatedPolicy(template, name if has_variable(template) else "")

@@ -208,6 +208,7 @@ class CatalogPermissions:
         """Check the write of an instance, which may replace one of another service."""
         for name in written_services(row):
             self._access.require(SERVICE, name, WRITE)
+        self._access.require_placement(node)
         if HTTP_META in row.meta or HTTPS_META in row.meta:  # agents send their tokens there
             self._access.require(NODE, node, WRITE)
         former = self._rows.service_name(node, row.id)
@@ -231,6 +232,7 @@ class CatalogPermissions:
         `node:write` also suffices to update a check, so that an agent can do it after the token of
         the service was deleted.
         """
+        self._access.require_placement(node)
         _, service_id = self._rows.instance_key(node, row.service_id)
         former = self._rows.instance_id(node, row.check_id)
         if not service_id or is_reserved_for_other(row.check_id, service_id):

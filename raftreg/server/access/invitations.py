@@ -13,6 +13,7 @@ from raftreg.config import ServerSettings
 from raftreg.config.authority import HTTPS_CA_KEY, RAFT_CA_KEY, current_ca, read_authority, read_pem
 from raftreg.core.access.invitations import Invitation, InvitationCreate, InvitationRevoke
 from raftreg.core.access.records import hash_secret
+from raftreg.core.levels import PEOPLE
 from raftreg.core.results import quoted
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.reply import TRUE, Reply
@@ -25,6 +26,7 @@ from raftreg.schema.access.joining import (
     Word,
 )
 from raftreg.server.access.base import MISSING, READ, WRITE, AclEndpoints, acl_route
+from raftreg.server.access.people import with_rights, with_token
 from raftreg.server.access.problems import server_addresses, servers_left
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.context import Context
@@ -65,11 +67,14 @@ class Invitations(AclEndpoints):
         word = msgspec.structs.replace(
             word, is_exclusive=bool(body.addresses), user=body.user or ""
         )
-        row = new_invitation(body, secret, self._now_ms())
+        row = with_rights(new_invitation(body, secret, self._now_ms()), body, self.table)
+        if row.grants is not None or row.token_ttl_ms:  # without them it would give all rights
+            await self._context.writes.require_level(PEOPLE)
         if set(addresses) <= set(servers):
             row = msgspec.structs.replace(row, addresses=addresses)
         await self._context.writes.propose(InvitationCreate(invitation=row), actor_of(request))
-        return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
+        shown = invitation_json(row, row.created_ms, word.text())
+        return Reply(msgspec.json.encode(with_token(shown, row, self.table, 0)))
 
     @acl_route(f"GET {INVITATIONS_PATH}", needs=READ, answer=list[InvitationJson])
     async def list_all(self, request: web.Request) -> Reply:
@@ -81,10 +86,10 @@ class Invitations(AclEndpoints):
             holders[token.origin.invitation].append(token.origin.holder)
         context = self._context
         servers = server_addresses(context.replica.status(), context.machine.state.catalog)
-        listed = [
-            invitation_json(row, now_ms, "", holders[row.id], servers_left(row, servers))
-            for row in rows
-        ]
+        listed, time_ms = [], context.replica.cluster_time_ms()
+        for row in rows:
+            shown = invitation_json(row, now_ms, "", holders[row.id], servers_left(row, servers))
+            listed.append(with_token(shown, row, self.table, time_ms))
         return Reply(msgspec.json.encode(listed))
 
     @acl_route(f"DELETE {INVITATIONS_PATH}/{{id}}", needs=WRITE, answer=bool, also=MISSING)
@@ -105,8 +110,8 @@ def _check_terms(body: InviteBody) -> None:
         raise InvalidRequest("a server may register any service: leave out Services and Keys")
     if body.user and (is_narrowed or body.server or body.may_replace or body.uses not in (None, 1)):
         raise InvalidRequest("an invitation for a user has one use, and no terms for hosts")
-    if body.read_only and not body.user:
-        raise InvalidRequest("only an invitation for a user can be read-only")
+    if (body.names_rights or body.token_ttl_s) and not body.user:
+        raise InvalidRequest("only an invitation for a user has rights, or an end of its token")
 
 
 def new_invitation(body: InviteBody, secret: bytes, now_ms: int) -> Invitation:

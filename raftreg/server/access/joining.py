@@ -12,7 +12,13 @@ from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_au
 from raftreg.config.text_files import read_bytes
 from raftreg.core.access.builtin import HOST_SESSIONS
 from raftreg.core.access.commands import AclTokenDelete
-from raftreg.core.access.host_tokens import accessors_of, host_admit, person_accessor, person_admit
+from raftreg.core.access.host_tokens import (
+    accessors_of,
+    host_admit,
+    is_of_person,
+    person_accessor,
+    person_admit,
+)
 from raftreg.core.access.invitation_writes import admit_refusal, invitation_with, unknown_invitation
 from raftreg.core.access.invitations import Invitation, invitation_id
 from raftreg.core.access.records import MANAGEMENT_ID, AclToken, hash_secret
@@ -199,7 +205,7 @@ class Joining(AclEndpoints):
         await self._read(request)
         caller = authorization_of(request).principal
         token = None if caller is None else self.table.tokens.get(caller.accessor)
-        if token is None or token.accessor != person_accessor(token.origin.invitation):
+        if token is None or not is_of_person(token):
             raise PermissionDenied("Permission denied: this is not the token of an invited person")
         await self._context.writes.run(request, AclTokenDelete(accessors=(token.accessor,)))
         return Reply(TRUE)

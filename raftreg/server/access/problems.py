@@ -28,6 +28,8 @@ ABSENT_HOSTS_MIN: Final = 1_000
 _ABSENCES_MS: Final = {"30d": 30 * DAY_MS, "7d": 7 * DAY_MS, "1d": DAY_MS, "1h": DAY_MS // 24}
 #: Time for a server that has joined to start.
 START_S: Final = 600.0
+#: Time after which the token of a person counts as unused.
+UNUSED_MS: Final = 90 * DAY_MS
 _ACL: Final = (("acl", ""),)
 
 
@@ -117,6 +119,23 @@ def absent_hosts(cluster_time_ms: Callable[[], int], now: Moment) -> Found:
             return
         if not is_near(TOKENS_MAX - token_room(now.state), TOKENS_MAX):
             return
+
+
+def unused_tokens(cluster_time_ms: Callable[[], int], now: Moment) -> Found:
+    """Find the tokens of people without a use for `UNUSED_MS`. Only a running cluster counts."""
+    for row in list(now.state.invitations.values()):
+        yield None
+        unused_ms = 0 if row.used_ms is None else cluster_time_ms() - row.used_ms
+        if unused_ms > UNUSED_MS and person_accessor(row.id) in now.state.acl.tokens:
+            yield Problem(
+                "person_token_unused",
+                f"The token of {row.user} has not been used for {UNUSED_MS // DAY_MS} days.",
+                f"If they need it no more, run `sudo raftreg invite revoke {row.id}`.",
+                warning=True,
+                subject=f"invitation {row.id}",
+                reads=_ACL,
+                after_s=SETTLE_S,
+            )
 
 
 def server_addresses(status: ReplicaStatus, catalog: Catalog) -> set[str]:

@@ -1,8 +1,8 @@
 """Duties of the leader for access control.
 
 It creates the configured management token, turns access control on, deletes expired and idle
-tokens, makes those of absent hosts dormant, and replaces tokens in prepared queries of earlier
-versions by their hashes.
+tokens and unneeded policies of hosts, makes the tokens of absent hosts dormant, and replaces tokens
+in prepared queries of earlier versions by their hashes.
 """
 
 from collections.abc import Callable
@@ -13,8 +13,9 @@ import structlog
 
 from raftreg.config import AccessSettings
 from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
-from raftreg.core.access.host_tokens import host_of
-from raftreg.core.access.invitations import AbsentSuspend
+from raftreg.core.access.host_tokens import host_of, person_accessor
+from raftreg.core.access.invitation_writes import tracked_invitation, unneeded_policies
+from raftreg.core.access.invitations import AbsentSuspend, HostPoliciesTrim
 from raftreg.core.access.records import (
     HASHED,
     MANAGEMENT_ID,
@@ -28,7 +29,8 @@ from raftreg.core.access.table import AclTable
 from raftreg.core.access.writes import DELETED_TOGETHER_MAX
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.identity import identity_of
-from raftreg.core.levels import LASTING_REVOCATIONS
+from raftreg.core.levels import LASTING_REVOCATIONS, PEOPLE
+from raftreg.core.login.records import LoginUse
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.clock import Clock
@@ -83,6 +85,8 @@ class AccessUpkeep:
             or self._expired(table)
             or self._absent(table)
             or self._plain_token()
+            or self._first_uses()
+            or self._unneeded_policies()
         )
 
     def _mode(self, table: AclTable) -> Command | None:
@@ -163,6 +167,18 @@ class AccessUpkeep:
                 hashed = msgspec.structs.replace(row, token=stored_secret(row.token))
                 return QuerySet(query=hashed, update=True)
         return None
+
+    def _first_uses(self) -> Command | None:
+        """Start to count how long a person's token is unused, after a join or an upgrade."""
+        state = self._machine.state
+        new = (row.id for row in state.invitations.values() if row.user and row.used_ms is None)
+        found = tuple(each for each in map(person_accessor, new) if tracked_invitation(state, each))
+        return LoginUse(accessors=found) if found else None
+
+    def _unneeded_policies(self) -> Command | None:
+        state, now_ms = self._machine.state, self._now_ms()
+        is_due = state.level >= PEOPLE and unneeded_policies(state, now_ms)
+        return HostPoliciesTrim(now_ms=now_ms) if is_due else None
 
     def _now_ms(self) -> int:
         return int(self._clock.wall() * 1000)

@@ -20,6 +20,7 @@ from raftreg.server.access.problems import (
     ending_invitations,
     former_servers,
     lost_tokens,
+    unused_tokens,
 )
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AclExtras
@@ -70,6 +71,7 @@ def setup(
         Rule("former servers", partial(former_servers, replica.status), Section.HOSTS),
         Rule("absent hosts", partial(absent_hosts, replica.cluster_time_ms)),
         Rule("invitations", partial(ending_invitations, replica.status)),
+        Rule("people", partial(unused_tokens, replica.cluster_time_ms)),
         Rule("policies", IgnoredRules().problems),
     )
     return reports

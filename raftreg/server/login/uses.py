@@ -1,12 +1,14 @@
-"""Records which tokens of logins are in use, by the reports of agents and of this server."""
+"""Records which tokens of logins and people are in use, as agents and this server report."""
 
 from collections.abc import Sequence
 
 from aiohttp import web
 
+from raftreg.core.access.invitation_writes import tracked_invitation
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.history.origin import Actor
 from raftreg.core.login.records import LoginUse
+from raftreg.core.login.table import RECORD_EVERY_MS
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.access.token_uses import USES_PATH, report_uses
 from raftreg.http.operation import internal_route
@@ -32,7 +34,11 @@ class TokenUses(Endpoints):
         await report_uses(self._context.authorizer, self._record)
 
     async def _record(self, accessors: Sequence[str]) -> None:
-        context = self._context
-        table, now_ms = context.machine.state.logins, context.replica.cluster_time_ms()
-        if due := tuple(each for each in accessors if table.needs_record(each, now_ms)):
-            await context.writes.propose(LoginUse(accessors=due), Actor(cause="upkeep"))
+        if due := tuple(filter(self._needs_record, accessors)):
+            await self._context.writes.propose(LoginUse(accessors=due), Actor(cause="upkeep"))
+
+    def _needs_record(self, accessor: str) -> bool:
+        state, now_ms = self._context.machine.state, self._context.replica.cluster_time_ms()
+        if row := tracked_invitation(state, accessor):
+            return row.used_ms is None or now_ms - row.used_ms >= RECORD_EVERY_MS
+        return state.logins.needs_record(accessor, now_ms)

@@ -156,7 +156,7 @@ function Hidden({ what }) {
 
 /** Say where a token comes from, and ask for it. */
 const SignIn = () => html`
-  <p>To sign in from a laptop, run <code>sudo raftreg invite --user NAME</code> on a server, and <code>raftreg join</code> with that invitation on the laptop. Your token is then in <code>~/.config/raftreg/token</code>.</p>
+  <p>To sign in from a laptop, run <code>sudo raftreg invite --user NAME --auditor</code> (or other rights) on a server, and <code>raftreg join</code> with that invitation on the laptop. Your token is then in <code>~/.config/raftreg/token</code>.</p>
   <p>On a server from <code>raftreg init</code>, <code>sudo cat /etc/raftreg/management-token</code> prints a token that may do everything.</p>
   <${TokenForm} />`;
 
