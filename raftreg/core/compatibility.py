@@ -16,7 +16,7 @@ _NESTED = (tuple, msgspec.Struct)
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[tuple[type, str], int]] = {
     **FORMER_FIELDS,
-    **{(Invitation, name): PEOPLE for name in ("grants", "roles", "token_ttl_ms", "used_ms")},
+    (Invitation, "person"): PEOPLE,
     (RestoreChunk, "keep_entries"): LASTING_REVOCATIONS,
 }
 #: From this level on, `at_level` changes nothing.

@@ -20,7 +20,7 @@ from msgspec import inspect
 from raftreg.core import commands as c
 from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet, AclTokenSet
-from raftreg.core.access.host_tokens import accessors_of
+from raftreg.core.access.host_tokens import accessors_of, host_admit
 from raftreg.core.access.invitations import (
     AbsentForget,
     AbsentSuspend,
@@ -102,6 +102,7 @@ ROOT = Root(
     not_after=1,
 )
 _POINT = Coordinate(vec=(0.0,) * 8, error=1.5, adjustment=0.0, height=1e-5)
+_HOSTS_POLICY = host_admit(Invitation(secret_hash=b"", services=("a",)), "a", "a", 0).policy
 #: Rows that generated commands can name. Append new ones: conditions name the indexes of these.
 _ROWS: tuple[c.Command, ...] = (
     c.KVOp(verb=c.KVVerb.SET, key="b"),
@@ -136,6 +137,7 @@ _ROWS: tuple[c.Command, ...] = (
         token=token(accessors_of("gone")[0], holder="gone"),
         lookup_token=token(accessors_of("gone")[1]),
     ),
+    AclPolicySet(policy=_HOSTS_POLICY),
 )
 _SHARING = (
     c.SharedKeysSet(shared=shared_keys.SharedKeys(bridge="a", fence="a", own=("a",)), cas=0),

@@ -48,12 +48,20 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 @click.option("--user", type=not_blank, metavar="NAME", help="Invite a person, with these rights:")
 @click.option(
     "--owner-of",
+    type=not_blank,
     multiple=True,
     metavar="SERVICE",
     help="Its entries, intentions to it, rollouts, and the keys below app/SERVICE/. Repeatable.",
 )
 @click.option("--auditor", is_flag=True, help="Read configuration and history, but no key's value.")
-@click.option("--role", "roles", multiple=True, metavar="ROLE", help="Those of a role. Repeatable.")
+@click.option(
+    "--role",
+    "roles",
+    type=not_blank,
+    multiple=True,
+    metavar="ROLE",
+    help="The rights of a role. Repeatable.",
+)
 @click.option("--read-only", is_flag=True, help="Read everything, also all keys.")
 @click.option("--admin", is_flag=True, help="Do everything, as when no right is named.")
 @click.option(

@@ -12,7 +12,7 @@ import msgspec
 from raftreg.client import records
 from raftreg.client.access.remedies import with_sudo
 from raftreg.client.history.records import HistoryStatus
-from raftreg.client.http import Response
+from raftreg.client.http import FILTERED_HEADER, Response
 from raftreg.client.options import flag
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
@@ -74,8 +74,7 @@ async def _observe(call: Call) -> Observation:
     try:
         own = await call.client.agent.self()
     except RaftregError as error:
-        is_refused = isinstance(error, Forbidden)
-        if is_refused and _json(await _get(call, "/v1/catalog/nodes", stale=True), []):
+        if isinstance(error, Forbidden) and await _reads_all_nodes(call):
             known = {"Config": {"NodeName": report.node, "Server": report.server}}
             return msgspec.structs.replace(await _observe_all(call, known, report), hides_host=True)
         if all(problem.warning for problem in report.problems):
@@ -84,6 +83,11 @@ async def _observe(call: Call) -> Observation:
     if not report.complete:  # the token has reached the process meanwhile
         report = await host_report(call.client)
     return await _observe_all(call, own, report)
+
+
+async def _reads_all_nodes(call: Call) -> bool:
+    response = await _get(call, "/v1/catalog/nodes", stale=True)
+    return bool(response and response.json() and FILTERED_HEADER not in response.headers)
 
 
 def _only_problems(report: ProblemsJson, error: RaftregError, leader_address: str) -> Observation:

@@ -135,15 +135,16 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
 
 def person_admit(invitation: Invitation, secret: str, now_ms: int) -> PersonAdmit:
     """Return the command that admits the person of an invitation; see `host_admit`."""
+    terms = invitation.person
     everything = Grants(policies=(READ_ONLY_ID if invitation.read_only else MANAGEMENT_ID,))
     token = AclToken(
         accessor=person_accessor(invitation.id),
         secret_hash=hash_secret(secret),
         description=f"person {invitation.user}",
-        grants=everything if invitation.grants is None else invitation.grants,
-        roles=invitation.roles,
+        grants=everything if terms.grants is None else terms.grants,
+        roles=terms.roles,
         created_ms=now_ms,
-        expires_ms=invitation.token_ttl_ms and now_ms + invitation.token_ttl_ms,
+        expires_ms=terms.ttl_ms and now_ms + terms.ttl_ms,
         origin=Origin(holder=invitation.user, invitation=invitation.id),
     )
     return PersonAdmit(secret_hash=invitation.secret_hash, token=token)

@@ -20,6 +20,22 @@ class Standing(enum.Enum):
     EXPIRED = "expired"
 
 
+class PersonTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Rights, lifetime and use of the token of an invited person.
+
+    Attributes:
+        grants: None: all rights, unless the invitation is `read_only`.
+        roles: Ids of roles.
+        ttl_ms: Lifetime of the token; 0: no end.
+        used_ms: Cluster time of its last recorded use; None: no record yet.
+    """
+
+    grants: Grants | None = None
+    roles: tuple[str, ...] = ()
+    ttl_ms: int = 0
+    used_ms: int | None = None
+
+
 class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An invitation. Its secret is not stored, only a hash.
 
@@ -34,10 +50,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         keys: These hosts may use their own sessions, and the keys of their services.
         user: Name of the person whom it admits in place of hosts.
         read_only: That person may read everything.
-        grants, roles: Rights of that person, with roles by id. If `grants` is None, they are all
-            rights, unless `read_only`.
-        token_ttl_ms: Lifetime of that person's token; 0: no end.
-        used_ms: Cluster time of the last recorded use of that token; None: no record yet.
+        person: More about the token of that person.
         datacenter: Terms for the datacenter that it admits in place of hosts.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
         addresses: Those in its text, if all were addresses of servers; otherwise empty.
@@ -57,10 +70,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: int = 0
     expires_ms: int = 0
     addresses: tuple[str, ...] = ()
-    grants: Grants | None = None
-    roles: tuple[str, ...] = ()
-    token_ttl_ms: int = 0
-    used_ms: int | None = None
+    person: PersonTerms = PersonTerms()
 
     @property
     def id(self) -> str:

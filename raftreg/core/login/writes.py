@@ -132,5 +132,6 @@ def record_use(state: State, command: LoginUse, changes: Changes) -> bool:
         elif accessor == ANY_TOKEN:
             state.logins.any_used_ms = state.time_ms
         elif row := tracked_invitation(state, accessor):
-            state.invitations[row.id] = replace(row, used_ms=state.time_ms)
+            used = replace(row.person, used_ms=state.time_ms)
+            state.invitations[row.id] = replace(row, person=used)
     return True

@@ -11,7 +11,12 @@ from aiohttp import web
 
 from raftreg.config import ServerSettings
 from raftreg.config.authority import HTTPS_CA_KEY, RAFT_CA_KEY, current_ca, read_authority, read_pem
-from raftreg.core.access.invitations import Invitation, InvitationCreate, InvitationRevoke
+from raftreg.core.access.invitations import (
+    Invitation,
+    InvitationCreate,
+    InvitationRevoke,
+    PersonTerms,
+)
 from raftreg.core.access.records import hash_secret
 from raftreg.core.levels import PEOPLE
 from raftreg.core.results import quoted
@@ -68,7 +73,7 @@ class Invitations(AclEndpoints):
             word, is_exclusive=bool(body.addresses), user=body.user or ""
         )
         row = with_rights(new_invitation(body, secret, self._now_ms()), body, self.table)
-        if row.grants is not None or row.token_ttl_ms:  # without them it would give all rights
+        if row.person != PersonTerms():  # a lower level drops them, which would give all rights
             await self._context.writes.require_level(PEOPLE)
         if set(addresses) <= set(servers):
             row = msgspec.structs.replace(row, addresses=addresses)

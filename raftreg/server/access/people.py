@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from raftreg.core.access.builtin import AUDITOR, SERVICE_OWNER
 from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.host_tokens import person_accessor, person_admit
-from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.invitations import Invitation, PersonTerms
 from raftreg.core.access.records import MANAGEMENT_ID, READ_ONLY_ID, AclToken, Grants
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.access.table import AclTable
@@ -30,7 +30,7 @@ def with_rights(row: Invitation, body: InviteBody, table: AclTable) -> Invitatio
     """Return an invitation with the rights and the lifetime that a request names for its token.
 
     Raises:
-        InvalidRequest: A role is unknown, the roles have too many rules, or a service can have no owner.
+        InvalidRequest: A role is unknown or too large, or a service can have no owner.
     """
     templates = [template_of(SERVICE_OWNER, name) for name in sorted(set(body.owner_of))]
     templates += [template_of(AUDITOR, "")] * body.auditor
@@ -40,11 +40,15 @@ def with_rights(row: Invitation, body: InviteBody, table: AclTable) -> Invitatio
             raise InvalidRequest(f"no role {quoted(name)}: `raftreg acl role list` shows the roles")
         roles.add(role.id)
     grants = Grants(policies=(READ_ONLY_ID,) * body.read_only, templated_policies=tuple(templates))
-    if templates or roles:
-        row = replace(row, grants=grants, roles=tuple(sorted(roles)))
-        if refused := rules_refusal(table, AclTokenSet(token=person_admit(row, "", 0).token)):
-            raise InvalidRequest(refused.message)
-    return replace(row, token_ttl_ms=math.ceil(body.token_ttl_s * 1000))
+    terms = PersonTerms(
+        grants=grants if templates or roles else None,
+        roles=tuple(sorted(roles)),
+        ttl_ms=math.ceil(body.token_ttl_s * 1000),
+    )
+    row = replace(row, person=terms)
+    if refused := rules_refusal(table, AclTokenSet(token=person_admit(row, "", 0).token)):
+        raise InvalidRequest(refused.message)
+    return row
 
 
 def with_token(
@@ -54,8 +58,8 @@ def with_token(
     if not row.user:
         return shown
     token = table.tokens.get(person_accessor(row.id))
-    if token is not None and row.used_ms is not None:
-        shown = replace(shown, unused_s=max(cluster_time_ms - row.used_ms, 0) // 1000)
+    if token is not None and row.person.used_ms is not None:
+        shown = replace(shown, unused_s=max(cluster_time_ms - row.person.used_ms, 0) // 1000)
     rights = tuple(_rights(token or person_admit(row, "", 0).token, table))
     return replace(shown, rights=rights, token_expires=token.expires_ms / 1000 if token else 0.0)
 

@@ -125,7 +125,7 @@ def unused_tokens(cluster_time_ms: Callable[[], int], now: Moment) -> Found:
     """Find the tokens of people without a use for `UNUSED_MS`. Only a running cluster counts."""
     for row in list(now.state.invitations.values()):
         yield None
-        unused_ms = 0 if row.used_ms is None else cluster_time_ms() - row.used_ms
+        unused_ms = 0 if row.person.used_ms is None else cluster_time_ms() - row.person.used_ms
         if unused_ms > UNUSED_MS and person_accessor(row.id) in now.state.acl.tokens:
             yield Problem(
                 "person_token_unused",

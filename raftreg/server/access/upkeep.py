@@ -171,7 +171,9 @@ class AccessUpkeep:
     def _first_uses(self) -> Command | None:
         """Start to count how long a person's token is unused, after a join or an upgrade."""
         state = self._machine.state
-        new = (row.id for row in state.invitations.values() if row.user and row.used_ms is None)
+        new = (
+            row.id for row in state.invitations.values() if row.user and row.person.used_ms is None
+        )
         found = tuple(each for each in map(person_accessor, new) if tracked_invitation(state, each))
         return LoginUse(accessors=found) if found else None
 

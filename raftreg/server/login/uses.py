@@ -40,5 +40,5 @@ class TokenUses(Endpoints):
     def _needs_record(self, accessor: str) -> bool:
         state, now_ms = self._context.machine.state, self._context.replica.cluster_time_ms()
         if row := tracked_invitation(state, accessor):
-            return row.used_ms is None or now_ms - row.used_ms >= RECORD_EVERY_MS
+            return row.person.used_ms is None or now_ms - row.person.used_ms >= RECORD_EVERY_MS
         return state.logins.needs_record(accessor, now_ms)

@@ -34,6 +34,9 @@ LIMITS = (
     "invite --ttl {}",
     "invite --uses {}",
     "invite --user {}",
+    "invite --user bob --owner-of {}",
+    "invite --user bob --role {}",
+    "invite --user bob --token-ttl {}",
     "grant web --user {}",
     "datacenter invite --replace --replaces {}",
 )
