@@ -88,8 +88,8 @@ def unneeded_policies(state: State, now_ms: int) -> list[str]:
     found = {row.id: row for row in table.policies.values() if is_of_narrow_hosts(row)}
     if not found:  # most clusters need no scan of their tokens
         return []
-    linking = (*table.tokens.values(), *table.roles.values())
-    needed = {each for row in linking for each in row.grants.policies}
+    needed = {each for token in table.tokens.values() for each in token.grants.policies}
+    needed.update(each for role in table.roles.values() for each in role.grants.policies)
     others = [row.terms for row in state.datacenters.values()]
     others += (row.datacenter for row in state.invitations.values() if row.datacenter)
     needed.update(each for terms in others for each in terms.policies)
