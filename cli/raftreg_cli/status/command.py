@@ -12,11 +12,11 @@ import msgspec
 from raftreg.client import records
 from raftreg.client.access.remedies import with_sudo
 from raftreg.client.history.records import HistoryStatus
-from raftreg.client.http import Response
+from raftreg.client.http import FILTERED_HEADER, Response
 from raftreg.client.options import flag
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
-from raftreg.errors import NoLeader, RaftregError
+from raftreg.errors import Forbidden, NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, OUTSIDE_NODE_PREFIX, SERF_HEALTH
 from raftreg.problems.comparisons import ages_s
 from raftreg.problems.json import ProblemListJson, ProblemsJson
@@ -48,7 +48,8 @@ async def status(call: Call) -> int:
     """Show the problems of the cluster with their remedies, then leader, servers and hosts.
 
     Works with a server or an agent, also without a leader. Exit code 0 without problems, 1 with
-    problems or until a restart has settled, 6 without a leader.
+    problems or until a restart has settled, 6 without a leader. Parts that the token may not read
+    are named as unknown.
     """
     seen = await _observe(call)
     code = exit_code(seen)
@@ -75,12 +76,20 @@ async def _observe(call: Call) -> Observation:
     try:
         own = await call.client.agent.self()
     except RaftregError as error:
+        if isinstance(error, Forbidden) and await _reads_all_nodes(call):
+            known = {"Config": {"NodeName": report.node, "Server": report.server}}
+            return msgspec.structs.replace(await _observe_all(call, known, report), hides_host=True)
         if all(problem.warning for problem in report.problems):
             raise
         return _only_problems(report, error, _json(await _get(call, "/v1/status/leader"), ""))
     if not report.complete:  # the token has reached the process meanwhile
         report = await host_report(call.client)
     return await _observe_all(call, own, report)
+
+
+async def _reads_all_nodes(call: Call) -> bool:
+    response = await _get(call, "/v1/catalog/nodes", stale=True)
+    return bool(response and response.json() and FILTERED_HEADER not in response.headers)
 
 
 def _only_problems(report: ProblemsJson, error: RaftregError, leader_address: str) -> Observation:

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.access.records import AclPolicy, AclToken
+from raftreg.core.access.records import AclPolicy, AclToken, Grants
 from raftreg.core.datacenters.records import Terms
 
 _ID_BYTES: Final = 6
@@ -18,6 +18,22 @@ class Standing(enum.Enum):
     REVOKED = "revoked"
     USED = "used"
     EXPIRED = "expired"
+
+
+class PersonTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Rights, lifetime and use of the token of an invited person.
+
+    Attributes:
+        grants: None: all rights, unless the invitation is `read_only`.
+        roles: Ids of roles.
+        ttl_ms: Lifetime of the token; 0: no end.
+        used_ms: Cluster time of its last recorded use; None: no record yet.
+    """
+
+    grants: Grants | None = None
+    roles: tuple[str, ...] = ()
+    ttl_ms: int = 0
+    used_ms: int | None = None
 
 
 class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -33,7 +49,8 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         may_replace: A host may take the name of one whose lease has ended.
         keys: These hosts may use their own sessions, and the keys of their services.
         user: Name of the person whom it admits in place of hosts.
-        read_only: That person may only read.
+        read_only: That person may read everything.
+        person: More about the token of that person.
         datacenter: Terms for the datacenter that it admits in place of hosts.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
         addresses: Those in its text, if all were addresses of servers; otherwise empty.
@@ -53,6 +70,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: int = 0
     expires_ms: int = 0
     addresses: tuple[str, ...] = ()
+    person: PersonTerms = PersonTerms()
 
     @property
     def id(self) -> str:
@@ -90,6 +108,12 @@ class InvitationRevoke(
     """
 
     id: str
+
+
+class HostPoliciesTrim(msgspec.Struct, frozen=True, kw_only=True, tag="host-policies-trim"):
+    """Deletes policies of invited hosts that nothing needs at `now_ms`. The result is True."""
+
+    now_ms: int
 
 
 class HostAdmit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="host-admit"):
