@@ -138,6 +138,7 @@ _TABLE: list[_Call | list[_Call]] = [
         one("acl.create_token", {}),
         one("acl.token", "{made[AccessorID]}"),
         one("acl.update_token", "{made[AccessorID]}", {"Description": "x"}),
+        one("acl.rotate_token", "{made[AccessorID]}", "{made[AccessorID]}"),
         one("acl.delete_token", "{made[AccessorID]}"),
     ],
     [one("acl.clone_token", uuid_of("token-1")), also("acl.delete_token", "{made[AccessorID]}")],

@@ -130,6 +130,7 @@ all acl role list | acl role list
 one acl token create --role role-0 --json | acl token create -role-name role-0 -format json
   one acl token read {AccessorID} | acl token read -id {AccessorID}
   one acl token update {AccessorID} --description x
+  one acl token rotate {AccessorID}
   one acl token delete {AccessorID} | acl token delete -id {AccessorID}
 - acl token create --json
   one acl token clone {AccessorID}
@@ -150,7 +151,7 @@ all acl auth-method list
 all acl binding-rule list
 all acl denials
 one acl enforce --yes
-one token
+one token print
 one invite create --json
   one invite revoke {ID}
 all invite list

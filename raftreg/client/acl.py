@@ -94,6 +94,11 @@ class AclAPI:
         body = {"Description": description}
         return await self._put(f"token/{segment(accessor)}/clone", body)
 
+    async def rotate_token(self, accessor: str, secret: str, grace_s: float = 30.0) -> None:
+        """Give a token a new secret, a random UUID. The old one stays valid for `grace_s`."""
+        body = {"SecretID": secret, "GraceSeconds": grace_s}
+        await self._client.request("PUT", f"/v1/acl/token/{segment(accessor)}/rotate", json=body)
+
     async def delete_token(self, accessor: str) -> None:
         """Delete a token; it need not exist."""
         await self._client.request("DELETE", f"/v1/acl/token/{segment(accessor)}")

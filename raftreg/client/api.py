@@ -124,6 +124,7 @@ class RegistryClient(Requester):
         self._file, self.refuse_hidden = target.file, refuse_hidden
         self.datacenter = datacenter
         if isinstance(target.token, TokenFile):  # a login replaces it, and a grant may come later
+            self.token_file = target.token
             self._headers = lambda: {TOKEN_HEADER: found} if (found := target.token()) else {}
         self.kv = KVAPI(self)
         self.catalog = CatalogAPI(self)

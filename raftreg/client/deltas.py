@@ -247,8 +247,9 @@ async def deltas[T](
     failing_since: float | None = None
     rounds, has_begun = 0, False
     while True:
+        token = client.present_token()
         try:
-            async for event in _events(client, path, params, table.last_id):
+            async for event in _events(client, path, params, table.last_id, token):
                 failing_since, rounds, has_begun = None, 0, True
                 delta = table.take(event)
                 if delta is not None:
@@ -257,7 +258,9 @@ async def deltas[T](
             now_s = client.clock.monotonic()
             failing_since = now_s if failing_since is None else failing_since
             over = patience_s is not None and now_s - failing_since >= patience_s
-            if over or not (transient(error) or (has_begun and isinstance(error, NoPath))):
+            may_pass = transient(error) or client.awaits_token(error, now_s - failing_since)
+            is_cut = has_begun and isinstance(error, NoPath)
+            if over or not (may_pass or is_cut or token != client.present_token()):
                 raise
         table.restart()
         await client.pause(rounds)
@@ -265,9 +268,9 @@ async def deltas[T](
 
 
 async def _events(
-    client: Requester, path: str, params: Params, last_id: str
+    client: Requester, path: str, params: Params, last_id: str, token: str
 ) -> AsyncIterator[Event]:
-    """Yield the events of one stream.
+    """Yield the events of one stream, as long as the client has this token.
 
     Raises:
         ConnectionLost: The stream ended, which it always does at some time.
@@ -280,11 +283,14 @@ async def _events(
             raise InvalidRequest(
                 f"{path} has no event stream: the response's Content-Type is {kind or 'missing'}"
             )
-        reader = EventReader()
-        async for chunk in stream:
+        reader, chunks = EventReader(), aiter(stream)
+        while True:
+            async with client.while_token_is(token):  # not around the yield: it cancels the task
+                chunk = await anext(chunks, b"")
+            if not chunk:
+                raise ConnectionLost(f"{stream.address}: the stream ended")
             for event in reader.feed(chunk):
                 yield event
-        raise ConnectionLost(f"{stream.address}: the stream ended")
 
 
 def _text(value: bytes) -> str:

@@ -15,7 +15,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from random import Random
 from typing import Any
 
@@ -24,6 +24,8 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
+from raftreg.client.access.token_changes import TokenChanged, TokenChanges
+from raftreg.client.access.tokens import TokenFile
 from raftreg.client.failures import IssuerDown, NoPath, classify, transient
 from raftreg.client.http import (
     FILTERED_HEADER,
@@ -71,6 +73,8 @@ _READ_ATTEMPT_S = 3.0
 _WRITE_ATTEMPT_S = 5.0
 #: Servers prolong a blocking query by a random part of up to a sixteenth (Consul's rule).
 _WAIT_FACTOR = 17 / 16
+#: Time for which a refused watch waits for a new token while its token file is missing.
+_TOKEN_WAIT_S = 60.0
 
 
 class Requester:
@@ -92,6 +96,7 @@ class Requester:
             Streams of deltas are not checked.
         was_filtered: True once a response has lacked rows that the token may not read.
         age_s: Greatest `Response.age_s` so far; `last_age_s`: that of the last response.
+        token_file: The file whose token is sent; None for a fixed token.
     """
 
     def __init__(  # noqa: PLR0913 (named arguments)
@@ -118,6 +123,8 @@ class Requester:
         self._retries = Retries(pool, clock, rng, backoff, hedges)
         self._headers: Callable[[], Mapping[str, str]] = lambda: headers
         self._file: ClientFile | None = None
+        self.token_file: TokenFile | None = None
+        self._token_changes = TokenChanges(self.present_token)
         self.refuse_hidden = False
         self.was_filtered = False
         self.age_s = self.last_age_s = 0.0
@@ -210,54 +217,57 @@ class Requester:
         Raises:
             RaftregError: The error of the response (see `failures.classify`), or of the connection.
         """
-        reads, own = method in SAFE_METHODS, self._headers()
+        reads, given = method in SAFE_METHODS, dict(headers or {})
         body = _body(data) if json is None else msgspec.json.encode(json)
-        repeat = (not isinstance(body, AsyncIterable)) if idempotent is None else idempotent
-        request = Request(
-            method=method,
-            path=path,
-            query=encode_params(params, self.datacenter),
-            headers={**own, **(headers or {})},
-            body=body,
-            idempotent=repeat,
-            body_bytes_max=body_bytes_max,
-            progress=progress or Progress(),
-        )
+        is_streamed = isinstance(body, AsyncIterable)
+        repeat = not is_streamed if idempotent is None else idempotent
         longest_wait_s = wait_s * _WAIT_FACTOR
-        attempts = Attempts(
-            self.timeout_s + longest_wait_s if deadline_s is None else deadline_s,
-            self._attempt_s(reads=reads) + longest_wait_s,
-            repeat_s,
-            reads=reads,
-        )
-        attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
-        if reads or not repeat or REQUEST_ID_HEADER in request.headers:
-            try:
-                with attempts:
-                    return await self._send(request, attempts, accept)
-            except Forbidden:
-                if not (reads and wait_s) or own == self._headers():
-                    raise
-            return await self.request(  # the token was replaced during a blocking query
-                method,
-                path,
-                params=params,
-                headers=headers,
-                deadline_s=deadline_s,
-                repeat_s=repeat_s,
-                wait_s=wait_s,
-                accept=accept,
-                body_bytes_max=body_bytes_max,
-            )
-        request_id = self._ids.take()
+        keeps_token = is_streamed or TOKEN_HEADER in given
+        blocks = reads and wait_s and not keeps_token
+        if takes_id := repeat and not reads and REQUEST_ID_HEADER not in given:
+            given[REQUEST_ID_HEADER] = self._ids.take()
         try:
-            named = msgspec.structs.replace(
-                request, headers={**request.headers, REQUEST_ID_HEADER: request_id}
-            )
-            with attempts:
-                return await self._send(named, attempts, accept)
+            while True:  # again after each change of the token
+                own = self._headers()
+                request = Request(
+                    method=method,
+                    path=path,
+                    query=encode_params(params, self.datacenter),
+                    headers={**own, **given},
+                    body=body,
+                    idempotent=repeat,
+                    body_bytes_max=body_bytes_max,
+                    progress=progress or Progress(),
+                )
+                attempts = Attempts(
+                    self.timeout_s + longest_wait_s if deadline_s is None else deadline_s,
+                    self._attempt_s(reads=reads) + longest_wait_s,
+                    repeat_s,
+                    reads=reads,
+                )
+                attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
+                token = own.get(TOKEN_HEADER, "")
+                try:
+                    async with self.while_token_is(token) if blocks else nullcontext():
+                        with attempts:
+                            return await self._send(request, attempts, accept)
+                except TokenChanged:
+                    continue
+                except Forbidden:
+                    if keeps_token or own == self._headers():
+                        raise
         finally:
-            self._ids.release(request_id)
+            if takes_id:
+                self._ids.release(given[REQUEST_ID_HEADER])
+
+    def while_token_is(self, token: str) -> AbstractAsyncContextManager[None]:
+        """Return a context that ends with `TokenChanged` when `token_file` has another token."""
+        return self._token_changes.ending(token) if self.token_file else nullcontext()
+
+    def awaits_token(self, error: RaftregError, failing_s: float) -> bool:
+        """Return whether a watch goes on after a refusal, since its token is being replaced."""
+        is_missing = self.token_file is not None and self.token_file.is_missing
+        return isinstance(error, Forbidden) and is_missing and failing_s < _TOKEN_WAIT_S
 
     async def _send(self, request: Request, attempts: Attempts, accept: Container[int]) -> Response:
         """Send a request until a server returns one of the accepted statuses."""
@@ -361,7 +371,7 @@ class Requester:
                 failing_since = asked_at if failing_since is None else failing_since
                 failing_s = self.clock.monotonic() - failing_since
                 is_cut = cursor.index > 0 and isinstance(error, NoPath)
-                if not (transient(error) or is_cut) or (
+                if not (transient(error) or is_cut or self.awaits_token(error, failing_s)) or (
                     patience_s is not None and failing_s >= patience_s
                 ):
                     raise

@@ -19,6 +19,7 @@ from raftreg.core.access.commands import (
     AclRoleDelete,
     AclRoleSet,
     AclTokenDelete,
+    AclTokenRotate,
     AclTokenSet,
 )
 from raftreg.core.access.invitations import (
@@ -467,6 +468,7 @@ Command = (
     | AclConfigure
     | AclBootstrap
     | AclTokenSet
+    | AclTokenRotate
     | AclTokenDelete
     | AclPolicySet
     | AclPolicyDelete

@@ -6,15 +6,17 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.core.access.records import AclToken
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.former_rules import FORMER_FIELDS
-from raftreg.core.levels import FIRST, LASTING_REVOCATIONS
+from raftreg.core.levels import FIRST, LASTING_REVOCATIONS, ROTATION
 
 _NESTED = (tuple, msgspec.Struct)
 
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[tuple[type, str], int]] = {
     **FORMER_FIELDS,
+    (AclToken, "former"): ROTATION,
     (RestoreChunk, "keep_entries"): LASTING_REVOCATIONS,
 }
 #: From this level on, `at_level` changes nothing.

@@ -42,3 +42,5 @@ LASTING_TLS: Final = 5
 LASTING_REVOCATIONS: Final = 5
 #: The history of an entry names the changed items of a list, and sources by their names.
 SOURCES_BY_NAME: Final = 5
+#: A token can get a new secret.
+ROTATION: Final = 5

@@ -57,6 +57,7 @@ acl token list
 acl token list --method ghost
 acl token read
 acl token read {GHOST_ID}
+acl token rotate {GHOST_ID}
 acl token update {GHOST_ID} --description x
 chaos list
 chaos report
@@ -176,7 +177,8 @@ status
 template --once --template ghost:out
 tls ca status
 tls ca update ghost
-token
+token print
+token rotate --user ghost
 version
 watch --once --type key --key a
 watch --once --type service --service web
@@ -224,6 +226,7 @@ acl role update ops --description x
 acl token create --accessor {TOKEN} --role ops
 acl token update {TOKEN} --description x
 acl token clone {TOKEN}
+acl token rotate {TOKEN}
 acl token delete {TOKEN}
 acl role delete ops
 acl policy delete keys

@@ -34,6 +34,7 @@ EXCEPTIONS = {
     "* /v1/acl/invitations*": "raftreg's own",
     "* /v1/acl/join*": "raftreg's own",
     "POST /v1/acl/login/dry-run": "raftreg's own",
+    "PUT /v1/acl/token/{id}/rotate": "raftreg's own",
     "* /v1/acl/mode": "raftreg's own",
     "GET /v1/openapi.json": "raftreg's own",
     "* /v1/internal/[!u]*": "between agents and servers",

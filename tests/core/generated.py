@@ -19,7 +19,13 @@ from msgspec import inspect
 
 from raftreg.core import commands as c
 from raftreg.core import levels
-from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet, AclTokenSet
+from raftreg.core.access.commands import (
+    AclBootstrap,
+    AclPolicySet,
+    AclRoleSet,
+    AclTokenRotate,
+    AclTokenSet,
+)
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.invitations import (
     AbsentForget,
@@ -185,6 +191,7 @@ def _models() -> dict[type, list[Any]]:
         AuthoritySet(previous="", cluster_id="a", root=ROOT),
         HostAdmit(secret_hash=b"a", node="new", token=token("new"), lookup_token=token("lookup")),
         *(kind(nodes=("gone",), absent_ms=0) for kind in (AbsentForget, AbsentSuspend)),
+        AclTokenRotate(accessor="a", present_hash=b"a", secret_hash=b"new", until_ms=1),
         PersonAdmit(secret_hash=b"b", token=token("new")),
         InvitationRevoke(id=b"b".hex()),
         c.SessionCreate(session=Session(id="b", node="a")),

@@ -138,11 +138,17 @@ class Administration:
         }
         return json_response(request, body)
 
-    @route("PUT /v1/agent/reload", needs=WRITE_AGENT)
+    @route(
+        "PUT /v1/agent/reload",
+        needs=WRITE_AGENT,
+        query=[Param("tokens", "only read the token files again", Flag)],
+    )
     async def reload(self, request: web.Request) -> web.Response:
         """Reloads settings, definitions and tokens."""
-        del request
-        await self._local.reload()
+        if "tokens" in request.query:
+            self._local.tokens.reload()
+        else:
+            await self._local.reload()
         return web.Response()
 
     @route("PUT /v1/agent/leave", needs=WRITE_AGENT)

@@ -136,6 +136,7 @@ def _tokens(size: Size) -> Iterator[Request]:
     yield from also_refused(Request("PUT /v1/acl/token", links))
     yield Request(f"PUT {token}", links)
     yield Request(f"PUT {token}/clone", {})
+    yield Request(f"PUT {token}/rotate", {}, expect=(400,))
     yield Request(f"GET {token}")
     yield Request("GET /v1/acl/token/self", token=Token.WIDE)
     yield Request(f"DELETE {token}")

@@ -6,6 +6,8 @@ import click
 
 from raftreg.client.options import Read
 from raftreg.durations import format_duration
+from raftreg.errors import InvalidRequest
+from raftreg.runtime.clock import new_id
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
 from raftreg_cli.access.rows import (
     Row,
@@ -19,6 +21,7 @@ from raftreg_cli.access.rows import (
     token_text,
 )
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.commands.token import grace_option, grace_text
 from raftreg_cli.durations import DURATION
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
@@ -103,6 +106,26 @@ async def clone(call: Call, accessor: str, description: str) -> None:
     """Create a token with the permissions of another one."""
     row = await fetched(call, "token", accessor)
     _show_new(call, await call.client.acl.clone_token(row["AccessorID"], description))
+
+
+@token.command("rotate")
+@_id
+@grace_option
+@harmless
+@with_client
+async def rotate(call: Call, accessor: str, grace_s: float) -> None:
+    """Give a token that was made by hand a new SecretID, and print it. All else stays.
+
+    For a host, a person or a grant, use `raftreg token rotate`.
+    """
+    accessor, secret = (await fetched(call, "token", accessor))["AccessorID"], new_id()
+    if accessor == (await call.client.acl.own_token())["AccessorID"]:  # a kill would lock us out
+        raise InvalidRequest(
+            "this command sends that token itself: run `raftreg token rotate --token-file FILE`"
+        )
+    await call.client.acl.rotate_token(accessor, secret, grace_s)
+    call.show({"AccessorID": accessor, "SecretID": secret}, secret)
+    click.echo(f"This secret can't be read again. {grace_text(grace_s)}", err=True)
 
 
 def _show_new(call: Call, made: Row) -> None:

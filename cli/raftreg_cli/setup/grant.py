@@ -79,9 +79,9 @@ class Grants:
         return made
 
     async def delete(self, user: str) -> None:
-        """Delete the token of a user, and then its file. Neither has to exist."""
+        """Delete the file of a user, and then its token. Neither has to exist."""
+        (self.directory / user).unlink(missing_ok=True)  # so refused watches wait for a new token
         await self.client.request("DELETE", f"{self._path}/{segment(user)}")
-        (self.directory / user).unlink(missing_ok=True)
 
 
 def _present_secret(file: Path) -> str:

@@ -33,7 +33,7 @@ from raftreg.config.files import decoded_file
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST
-from raftreg.errors import ConfigurationError, Conflict, RaftregError
+from raftreg.errors import ConfigurationError, Conflict, RaftregError, Unreachable
 from raftreg.model import SERF_HEALTH, SIDECAR_PORT_MAX, Status
 from raftreg.runtime.durable import exists
 from raftreg.schema.access.joining import Welcome
@@ -258,6 +258,31 @@ class Host:
             enabled=False, ca_file=own.present_ca_file(), server_name=own.tls_server_name
         )
         return RegistryClient(addresses, token=self.secret(), tls=tls)
+
+
+async def hand_over_tokens(client: RegistryClient) -> None:
+    """Return when the process of this host uses its token files, or is not running.
+
+    An agent that has lost its token refuses the new one too, until it has looked at its files.
+
+    Args:
+        client: Calls the process with the new token of the host.
+
+    Raises:
+        RaftregError: The process still fails after `_QUIET_S`.
+    """
+    ends_s = client.clock.monotonic() + _QUIET_S
+    while True:
+        try:
+            with suppress(Unreachable):
+                await client.request("PUT", "/v1/agent/reload", params={"tokens": ""}, repeat_s=0)
+        except RaftregError as error:
+            if client.clock.monotonic() < ends_s:
+                await asyncio.sleep(_POLL_S)
+                continue
+            error.add_note("The new token is in its file, but the process has not taken it.")
+            raise
+        return
 
 
 async def _wait(client: RegistryClient, summary: Summary, limit_s: float) -> str:

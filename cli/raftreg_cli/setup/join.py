@@ -26,7 +26,7 @@ from raftreg.runtime.durable import exists, make_directory_durably
 from raftreg.schema.access.joining import Welcome, Word, read_word
 from raftreg_cli.processes import process
 from raftreg_cli.setup import copies
-from raftreg_cli.setup.host import Host
+from raftreg_cli.setup.host import Host, hand_over_tokens
 from raftreg_cli.setup.invited import Inviter, NotVerified
 from raftreg_cli.setup.layout import Layout, Role, explained_files
 
@@ -80,6 +80,9 @@ async def join(host: Host, word: Word, timeout_s: float) -> bool:
         host.layout.delete_grants()
         host.write_tokens(secret)
         await inviter.ask(node, secret, dry_run=False)
+        if not host.read:  # else this process is the agent
+            async with host.client([host.settings().local_http]) as client:
+                await hand_over_tokens(client)
         return True
     has_token = await inviter.knows(host.secret())
     secret = host.secret() if has_token else new_id()

@@ -33,10 +33,16 @@ def token_source(
 
 
 class TokenFile:
-    """A `TokenSource` that follows a file. It keeps its last token while the file can't be read.
+    """A `TokenSource` that follows a file.
+
+    It keeps its last token while the file is missing, empty or unreadable: a request without a
+    token would get the answers for another identity.
 
     Args:
         path: Returns the present path; "" for no token.
+
+    Attributes:
+        is_missing: The last call has returned a token that the file no longer has.
 
     Raises:
         ConfigurationError: The file can't be read.
@@ -44,14 +50,17 @@ class TokenFile:
 
     def __init__(self, path: Callable[[], str]) -> None:
         self.path = path
-        self._last = self._read()
+        self._last, self.is_missing = self._read(), False
         self._is_pipe = Path(path()).is_fifo()  # it can be read only once
 
     def __call__(self) -> str:
         """Return the token."""
-        with suppress(ConfigurationError):
-            if not self._is_pipe:
-                self._last = self._read()
+        if not self._is_pipe:
+            found = ""
+            with suppress(ConfigurationError):
+                found = self._read()
+            self._last = found or self._last
+            self.is_missing = found != self._last
         return self._last
 
     def _read(self) -> str:

@@ -55,6 +55,25 @@ class AclTokenSet(
     update: bool = False
 
 
+class AclTokenRotate(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-token-rotate"
+):
+    """Gives a token a new secret. If it has that one already, only the grace period is shortened.
+
+    Attributes:
+        present_hash: Condition: the hash of the secret that is replaced.
+        secret_hash: Hash of the new secret.
+        lookup_hash: For the token of a host: the new hash of its token for look-ups; b"" for none.
+        until_ms: Unix time at which the former secret ends; 0: at once.
+    """
+
+    accessor: str
+    present_hash: bytes
+    secret_hash: bytes
+    lookup_hash: bytes = b""
+    until_ms: int = 0
+
+
 class AclTokenDelete(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-token-delete"
 ):

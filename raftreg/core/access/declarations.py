@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from raftreg.core.access import host_writes, invitation_writes, writes
+from raftreg.core.access import host_writes, invitation_writes, rotation, writes
 from raftreg.core.access.commands import (
     AclBootstrap,
     AclConfigure,
@@ -11,6 +11,7 @@ from raftreg.core.access.commands import (
     AclRoleDelete,
     AclRoleSet,
     AclTokenDelete,
+    AclTokenRotate,
     AclTokenSet,
 )
 from raftreg.core.access.invitations import (
@@ -25,6 +26,7 @@ from raftreg.core.access.invitations import (
 from raftreg.core.access.records import AclToken
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.declaration import COUNTER_MAX, Declaration
+from raftreg.core.levels import ROTATION
 from raftreg.core.limits import effort
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -58,6 +60,7 @@ COMMANDS: Final = (
         flaw=lambda _, c: "" if c.update else _method_flaw(c.token),
         refusal=_refusal,
     ),
+    Declaration(AclTokenRotate, rotation.rotate, level=ROTATION, effort=effort.unknown),
     Declaration(AclTokenDelete, writes.delete_tokens),
     Declaration(AclPolicySet, writes.write_policy, refusal=_refusal),
     Declaration(AclPolicyDelete, writes.delete_policy),

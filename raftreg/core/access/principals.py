@@ -70,6 +70,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         only_own_sessions: The token is a grant, and no policy lets it write sessions.
         is_scoped: One of its policies, identities or templates is only for certain datacenters.
         is_node: It has a node identity of this datacenter.
+        is_former: It was found by its former secret, whose end counts for `expires_ms`.
         find_rights: Returns its rights in another datacenter; None: they are the same.
     """
 
@@ -85,6 +86,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     only_own_sessions: bool = False
     is_scoped: bool = False
     is_node: bool = False
+    is_former: bool = False
     find_rights: Callable[[str], Rights] | None = None
     _elsewhere: dict[str, Principal] = {}
 
@@ -112,11 +114,13 @@ class _Known(msgspec.Struct):
     Attributes:
         rows: The settings, the token and its parent, their roles and policies; None if deleted.
         generation: Last generation of the tables in which they were the present rows.
+        former: The principal of the former secret; None if the token has none.
     """
 
     principal: Principal
     rows: _Rows
     generation: int
+    former: Principal | None = None
 
 
 class Principals:
@@ -161,6 +165,9 @@ class Principals:
         token = table.token_with(secret_hash)
         if token is not None and token.origin.method:
             self.used.add(token.accessor)
+        if token is None and (token := table.token_formerly_with(secret_hash)):
+            found = self._principal(table, token, now_ms, is_former=True)
+            return found if found and now_ms < found.expires_ms else None
         return self._principal(table, token, now_ms)
 
     def take_used(self) -> list[str]:
@@ -173,21 +180,28 @@ class Principals:
         table = self._find_table()
         return self._principal(table, table.tokens.get(accessor), now_ms)
 
-    def _principal(self, table: AclTable, token: AclToken | None, now_ms: int) -> Principal | None:
+    def _principal(
+        self, table: AclTable, token: AclToken | None, now_ms: int, *, is_former: bool = False
+    ) -> Principal | None:
         if token is None or 0 < token.expires_ms <= now_ms:
             return None
         known = self._known.get(token.accessor)
         if known is not None and known.generation == table.generation:
-            return known.principal
+            return known.former if is_former else known.principal
         rows = _rows_of(table, token)
         if known is None or not _are_same(known.rows, rows):
             known = _Known(self._made(table, token, rows), rows, table.generation)
+            if token.former:
+                end_ms = min(token.former.until_ms, token.expires_ms or token.former.until_ms)
+                known.former = replace(
+                    known.principal, expires_ms=end_ms, is_former=True, _elsewhere={}
+                )
             self._known.put(token.accessor, known, _PRINCIPAL_BYTES + _ROW_BYTES * len(rows))
             self.accepted[token.secret_hash] = token.accessor
             if len(self.accepted) > ACCEPTED_MAX:
                 del self.accepted[next(iter(self.accepted))]
         known.generation = table.generation
-        return known.principal
+        return known.former if is_former else known.principal
 
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
         nodes = (it.datacenter for each in _grants_of(table, token) for it in each.node_identities)

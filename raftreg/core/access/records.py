@@ -114,6 +114,13 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 NO_ORIGIN: Final = Origin()
 
 
+class FormerSecret(msgspec.Struct, frozen=True):
+    """The secret of a token before its rotation. It ends at `until_ms`, a Unix time."""
+
+    secret_hash: bytes
+    until_ms: int
+
+
 class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A token. Its secret is not stored, only a hash.
 
@@ -124,6 +131,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         local: In other datacenters it permits only lookups.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
         dormant: Its host has long been absent. Agents do not know it, and it gets no certificate.
+        former: Its last secret, during the grace period of a rotation.
     """
 
     accessor: str
@@ -138,6 +146,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dormant: bool = False
     create_index: int = 0
     modify_index: int = 0
+    former: FormerSecret | None = None
 
     @property
     def label(self) -> str:

@@ -54,6 +54,7 @@ class AclTable:
         self.removed_index = 0
         self.size_bytes = 0
         self._accessors: dict[bytes, str] = {_ANONYMOUS.secret_hash: ANONYMOUS_ID}
+        self._former: dict[bytes, str] = {}
         self._children: dict[str, set[str]] = {}
         self._policy_ids = {row.name.lower(): row.id for row in self.policies.values()}
         self._role_ids: dict[str, str] = {}
@@ -66,6 +67,10 @@ class AclTable:
     def token_with(self, secret_hash: bytes) -> AclToken | None:
         """Return the token whose secret has this hash, whether or not it has expired."""
         return self.tokens.get(self._accessors.get(secret_hash, ""))
+
+    def token_formerly_with(self, secret_hash: bytes) -> AclToken | None:
+        """Return the token whose former secret has this hash, whether or not that has ended."""
+        return self.tokens.get(self._former.get(secret_hash, ""))
 
     def children(self, accessor: str) -> list[AclToken]:
         """Return the tokens whose parent is this token, sorted by accessor."""
@@ -100,6 +105,8 @@ class AclTable:
         self.tokens[row.accessor] = row
         self.size_bytes += size_of(row) - (0 if old is _ANONYMOUS else size_of(old))
         self._accessors[row.secret_hash] = row.accessor
+        if row.former:
+            self._former[row.former.secret_hash] = row.accessor
         self._changed(by_login=old is None and bool(row.origin.method))
 
     def remove_token(self, accessor: str) -> None:
@@ -116,6 +123,8 @@ class AclTable:
 
     def _unlink_token(self, row: AclToken) -> None:
         _unlink(self._accessors, row.secret_hash, row.accessor)
+        if row.former:
+            _unlink(self._former, row.former.secret_hash, row.accessor)
         if parent := row.origin.parent:
             self._children[parent].remove(row.accessor)
             if not self._children[parent]:

@@ -109,6 +109,7 @@ def write_token(
             expires_ms=old.expires_ms,
             origin=old.origin,
             dormant=old.dormant,
+            former=old.former,
         )
     elif old is not None:
         return invalid("Invalid Token: AccessorID is already in use")

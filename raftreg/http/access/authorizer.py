@@ -343,6 +343,11 @@ class Authorizer:
 
     def _check(self, request: web.Request, found: Authorization, needs: Needs) -> None:
         request[AUTHORIZATION] = found
+        is_former = found.principal is not None and found.principal.is_former
+        if is_former and _is_strict(request) and _may_change(request):
+            raise PermissionDenied(
+                "Permission denied: this secret was rotated, and can't change access control"
+            )
         if isinstance(needs, Need):
             name = needs.parameter
             if name:

@@ -343,14 +343,23 @@ class Forwarder:
         return _reply(request, await sent)
 
     async def _read(self, read: _Read, progress: Progress) -> Response:
-        """Send a read. Repeat it after a move, and once if another server has newer data."""
+        """Send a read. Repeat it after a move, and once if another server has newer data.
+
+        A read with the default token is also repeated if that was rotated while it waited.
+        """
         client = self._watch_client if read.wait_s else self._client
         now = asyncio.get_running_loop().time
         until_s, may_be_old = now() + read.wait_s, not self._compares_ages
         self._current.steer(client, read.datacenter, again=read.wait_s > 0)
+        default = self._default_token(True) if TOKEN_FROM_HEADER in read.headers else ""
         while True:
             try:
                 answer = await self._send(client, read, progress)
+                is_refused = answer.status == 403 and read.headers.get(TOKEN_HEADER) == default
+                if is_refused and default != (default := self._default_token(True)):
+                    read = read._replace(headers={**read.headers, TOKEN_HEADER: default})
+                    read, progress = read.with_wait(until_s - now()), Progress()
+                    continue
                 is_good = may_be_old or answer.age_s <= CURRENT_S
                 if is_good or self._current.address in {"", answer.address}:
                     return answer

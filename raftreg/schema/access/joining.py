@@ -33,6 +33,8 @@ Address = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_.:\[\]-]{1,261}$")]
 ServicePattern = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$")]
 _User = Annotated[str, msgspec.Meta(pattern=USER_PATTERN)]
 _Name = Annotated[str, msgspec.Meta(pattern=SERVICE_PATTERN)]
+#: Default and longest time for which the former secret of a rotated token stays valid.
+GRACE_S, GRACE_S_MAX = 30.0, 86_400.0
 _Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f-]{32,36}$")]
 
 
@@ -225,6 +227,23 @@ class GrantBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     def __repr__(self) -> str:
         return f"GrantBody({self.user!r})"
+
+
+class RotateBody(msgspec.Struct, frozen=True, kw_only=True):
+    """Request for the rotation of a token.
+
+    Attributes:
+        secret: The new secret, which the client has chosen and stored: a random UUID.
+        grace_s: Seconds for which the former secret stays valid.
+    """
+
+    secret: _Secret = msgspec.field(name="SecretID")
+    grace_s: Annotated[float, msgspec.Meta(ge=0, le=GRACE_S_MAX)] = msgspec.field(
+        name="GraceSeconds", default=GRACE_S
+    )
+
+    def __repr__(self) -> str:
+        return "RotateBody()"
 
 
 class GrantJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -53,6 +53,8 @@ class HostGrants(AclEndpoints):
         is_kept = former is not None and former.secret_hash == hash_secret(body.present)
         secret = body.present if is_kept else body.token
         token = granted_token(node, body.user, services, secret, self._now_ms())
+        if former and is_kept:
+            token = msgspec.structs.replace(token, former=former.former)
         command = GrantSet(
             token=token,
             parent_index=self.table.tokens[host.accessor].modify_index,

@@ -10,7 +10,14 @@ import msgspec
 from aiohttp import web
 
 from raftreg.config.processes import DEV_DIRECTORY_SUFFIX
-from raftreg.core.access.commands import AclBootstrap, AclTokenDelete, AclTokenSet
+from raftreg.core.access.commands import AclBootstrap, AclTokenDelete, AclTokenRotate, AclTokenSet
+from raftreg.core.access.host_tokens import (
+    LOOKUPS_ON,
+    accessors_of,
+    host_of,
+    lookup_secret,
+    server_of,
+)
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
@@ -24,6 +31,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.writes import bootstrap_refusal
 from raftreg.durations import parse_duration
 from raftreg.errors import Conflict, InvalidRequest
+from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.authorizer import token_of as token_of_request
 from raftreg.http.access.exposure import require_this_host
 from raftreg.http.access.permissions import (
@@ -35,9 +43,10 @@ from raftreg.http.access.permissions import (
 from raftreg.http.access.terraform import UNKNOWN_VALUE, is_terraform
 from raftreg.http.operation import Param
 from raftreg.http.reply import Reply
-from raftreg.http.request_body import json_body
+from raftreg.http.request_body import body_as, json_body
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
+from raftreg.schema.access.joining import RotateBody
 from raftreg.schema.bodies import convert, is_zero
 from raftreg.schema.fields import Duration, seconds
 from raftreg.server.access.base import (
@@ -183,6 +192,7 @@ class Tokens(AclEndpoints):
             secret_hash=hash_secret(secret),
             description=body.get("Description", "") or old.description,
             origin=NO_ORIGIN,
+            former=None,
             created_ms=self._now_ms(),
         )
         return await self._created(request, token, secret)
@@ -221,6 +231,56 @@ class Tokens(AclEndpoints):
         row = self._row(old.accessor)
         shown = token_json(row, self.table, await self._secret(request, row))
         return Reply(json.dumps(shown), head=write_head(outcome))
+
+    @acl_route(
+        "PUT /v1/acl/token/{id}/rotate",
+        needs=BY_HANDLER,
+        about="A host, a person and a user with a grant may rotate their own token, and a host "
+        "its grants. A token that was made by hand needs `acl:write`.",
+        body=RotateBody,
+        answer=bool,
+        also=MISSING | {409: "the secret has changed meanwhile"},
+    )
+    async def rotate(self, request: web.Request) -> Reply:
+        """Gives a token a new secret, and keeps all else.
+
+        The id `self` names the token of the request. The former secret stays valid for the grace
+        period, but can't change access control. A request with the present secret as the new one
+        only shortens that period.
+        """
+        body = await body_as(request, RotateBody)
+        await self._read(request)
+        row = self._rotatable(request)
+        command = AclTokenRotate(
+            accessor=row.accessor,
+            present_hash=row.secret_hash,
+            secret_hash=hash_secret(body.secret),
+            lookup_hash=hash_secret(lookup_secret(body.secret)),
+            until_ms=self._now_ms() + math.ceil(body.grace_s * 1000) if body.grace_s else 0,
+        )
+        return Reply(b"true", head=write_head(await self._context.writes.run(request, command)))
+
+    def _rotatable(self, request: web.Request) -> AclToken:
+        """Return the token that the path names, if the caller may rotate it.
+
+        Raises:
+            PermissionDenied, NotFound: The caller may not, or the token does not exist.
+            InvalidRequest: The token is in a file of somebody else, which would become invalid.
+        """
+        access, accessor = WaitingCaller(request).check(), id_of(request, "token")
+        is_sent = token_of_request(request).source not in ("none", "default")
+        caller = access.principal.accessor if access.principal and is_sent else ANONYMOUS_ID
+        accessor = caller if accessor == "self" else accessor
+        row = self.table.tokens.get(accessor)
+        if row and _has_holder(row) and caller in (row.accessor, row.origin.parent):
+            return row
+        access.require(Resource.ACL, "", Level.WRITE)
+        row = self._row(accessor)
+        if _has_holder(row) or accessor == accessors_of(row.label.removeprefix(LOOKUPS_ON))[1]:
+            raise InvalidRequest(
+                f"this is the token of {row.label}: run `raftreg token rotate` where its file is"
+            )
+        return row
 
     @acl_route("DELETE /v1/acl/token/{id:[^/]*}", needs=WRITE, answer=bool)
     async def delete(self, request: web.Request) -> Reply:
@@ -314,6 +374,11 @@ class Tokens(AclEndpoints):
         if not principal.rights.allows(Resource.ACL, "", Level.WRITE):
             return HIDDEN
         return await self._secrets.find(row.secret_hash) or HIDDEN
+
+
+def _has_holder(row: AclToken) -> bool:
+    """Return whether a token is that of a host, a person or a user with a grant."""
+    return not row.origin.method and bool(row.origin.holder or host_of(row) or server_of(row))
 
 
 def _check_unchanged(body: TokenBody, old: AclToken, new: AclToken) -> None:

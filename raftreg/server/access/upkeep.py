@@ -12,7 +12,7 @@ import msgspec
 import structlog
 
 from raftreg.config import AccessSettings
-from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
+from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete, AclTokenRotate
 from raftreg.core.access.host_tokens import host_of
 from raftreg.core.access.invitations import AbsentSuspend
 from raftreg.core.access.records import (
@@ -81,6 +81,7 @@ class AccessUpkeep:
             self._initial_token(table)  # first, so that it works as soon as tokens are checked
             or self._mode(table)
             or self._expired(table)
+            or self._ended_grace(table)
             or self._absent(table)
             or self._plain_token()
         )
@@ -135,6 +136,15 @@ class AccessUpkeep:
         found = [row.accessor for row in table.tokens.values() if 0 < row.expires_ms <= now_ms]
         found += (each for each in self._idle() if not table.tokens[each].expires_ms)
         return AclTokenDelete(accessors=tuple(found[:DELETED_TOGETHER_MAX])) if found else None
+
+    def _ended_grace(self, table: AclTable) -> Command | None:
+        """Remove a former secret that has ended, which also ends the requests that wait with it."""
+        now_ms = self._now_ms()
+        for row in table.tokens.values():
+            if row.former and row.former.until_ms <= now_ms:
+                same = row.secret_hash
+                return AclTokenRotate(accessor=row.accessor, present_hash=same, secret_hash=same)
+        return None
 
     def _idle(self) -> list[str]:
         """Return the idle tokens of logins, once this server has led for `REPORTS_MS`."""
