@@ -253,6 +253,7 @@ class Acl(_BlockingAPI[AclAPI]):
     create_token = _call(AclAPI.create_token)
     update_token = _call(AclAPI.update_token)
     clone_token = _call(AclAPI.clone_token)
+    rotate_token = _call(AclAPI.rotate_token)
     delete_token = _call(AclAPI.delete_token)
     policies = _call(AclAPI.policies)
     policy = _call(AclAPI.policy)

@@ -196,10 +196,9 @@ async def test_locks_watches_and_calls_go_on_while_tokens_are_rotated(new_cluste
         for task in tasks:
             task.cancel()
     print(load.gaps_s())  # noqa: T201 - pytest captures it
-    history = await run(server, "history")
+    history = await run(server, "history", "--limit", "1000", "--since", "10m")
     assert "its secret was rotated" in history
     assert not any(path.read_text().strip() in history for path in (host, grant, person))
-    print(history)  # TMP
 
 
 async def test_join_returns_when_the_running_agent_has_its_new_token(new_cluster):

@@ -28,11 +28,12 @@ async def test_from_the_installation_to_the_removal(cluster):
     await host.run("sudo raftreg services register --name db --port 5432 --no-check")
     await host.run("sudo raftreg grant web --user www-data")
     leaked = await host.run("cd /etc/raftreg; sudo cat host-token lookup-token tokens/www-data")
-    for heading in ("The token of a host", "The token of a program", "An invitation"):
-        await cluster.follow(section(LEAKS, heading))
+    await cluster.follow(section(LEAKS, "A token"))
     for secret in leaked.split():
         ask = f"curl -s -H 'X-Consul-Token: {secret}' 127.0.0.1:8500/v1/catalog/nodes"
         assert "ACL not found" in await server.run(ask)
+    for heading in ("A token that somebody else has rotated", "An invitation"):
+        await cluster.follow(section(LEAKS, heading))
     await server.until("raftreg lookup db", "host-1")
 
     await host.run("sudo systemctl enable --now raftreg-proxy@db")

@@ -28,6 +28,8 @@ def calls() -> Iterator[Call]:
     yield one("POST /v1/acl/authorize", _QUESTIONS, token=Token.WIDE)
     for target in ("authority", "invitations", "absent-hosts", "denials"):
         yield everything(f"GET /v1/acl/{target}", token=Token.MANAGEMENT)
+    rotate = f"PUT /v1/acl/token/{uuid_of('token-2')}/rotate"
+    yield one(rotate, {"SecretID": uuid_of("rotated"), "GraceSeconds": 0})
     yield one("DELETE /v1/acl/hosts/host-{n}")
     yield one("PUT /v1/acl/absent-hosts/forget", {"Nodes": ["host-{n}"], "AbsentSeconds": 60})
     of_agent = {AGENT_HEADER: "edge"}

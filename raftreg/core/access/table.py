@@ -72,6 +72,11 @@ class AclTable:
         """Return the token whose former secret has this hash, whether or not that has ended."""
         return self.tokens.get(self._former.get(secret_hash, ""))
 
+    def next_grace_end_ms(self) -> int | None:
+        """Return the Unix time at which the first former secret ends; None if there is none."""
+        formers = (self.tokens[accessor].former for accessor in self._former.values())
+        return min((each.until_ms for each in formers if each), default=None)
+
     def children(self, accessor: str) -> list[AclToken]:
         """Return the tokens whose parent is this token, sorted by accessor."""
         return [self.tokens[each] for each in sorted(self._children.get(accessor, ()))]

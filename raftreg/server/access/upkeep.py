@@ -1,8 +1,8 @@
 """Duties of the leader for access control.
 
 It creates the configured management token, turns access control on, deletes expired and idle
-tokens, makes those of absent hosts dormant, and replaces tokens in prepared queries of earlier
-versions by their hashes.
+tokens and former secrets, makes the tokens of absent hosts dormant, and replaces tokens in prepared
+queries of earlier versions by their hashes.
 """
 
 from collections.abc import Callable

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import structlog
 
+from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.results import Refused
 from raftreg.server.access.absent_hosts import AbsentHosts
 from raftreg.server.access.authority import AuthorityRoutes
@@ -28,7 +30,7 @@ from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.context import Context
 from raftreg.server.parts import Parts
 from raftreg.server.problems.rule import Rule, Section
-from raftreg.server.upkeep import Upkeep
+from raftreg.server.upkeep import RETRY_S, Upkeep
 
 _log = structlog.get_logger(__name__)
 
@@ -63,6 +65,7 @@ def setup(
         AbsentHosts(context),
     )
     parts.loop("access reports", reports.run)
+    parts.loop("grace periods", partial(_end_grace_periods, context))
     context.upkeep.add("access control", partial(_propose_due, context.upkeep, due))
     context.own_problems.add_source(joining.problems)
     parts.problems(
@@ -73,6 +76,27 @@ def setup(
         Rule("policies", IgnoredRules().problems),
     )
     return reports
+
+
+async def _end_grace_periods(context: Context) -> None:
+    """Wake the upkeep whenever a former secret has ended, until cancelled."""
+    changed = asyncio.Event()
+
+    def note(topics: tuple[Topic, ...], *_: object) -> None:
+        if ACL in topics or ALL in topics:
+            changed.set()
+
+    context.machine.on_change(note, ignores_keys=True)
+    while True:
+        changed.clear()
+        end_ms = context.machine.state.acl.next_grace_end_ms()
+        wait_s = None if end_ms is None else end_ms / 1000 - context.clock.wall()
+        if wait_s is not None and wait_s <= 0:
+            context.upkeep.wake()
+            wait_s = RETRY_S
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await changed.wait()
 
 
 async def _propose_due(upkeep: Upkeep, due: AccessUpkeep, term: int) -> None:

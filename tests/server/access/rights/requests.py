@@ -235,6 +235,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
     },
     "PUT /v1/internal/token-uses": lambda _: [uuid_of("none")],
     "POST /v1/agent/mesh/report": lambda d: _REPORT | {"Service": d.name()},
+    "PUT /v1/acl/token/{id}/rotate": lambda _: {"SecretID": uuid_of("rotated")},
     **dict.fromkeys(
         ("POST /v1/acl/authorize", "POST /v1/internal/acl/authorize"),
         lambda d: [{"Resource": "service", "Segment": d.name(), "Access": "write"}],

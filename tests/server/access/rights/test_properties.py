@@ -24,6 +24,7 @@ NEVER_DONE = {
     "PUT /v1/acl/hosts/{node}/grants": "only the token of a joined host may",
     "DELETE /v1/acl/hosts/{node}/grants/{user}": "only the token of a joined host may",
     "DELETE /v1/acl/join": "only the token of an invited person may",
+    "PUT /v1/acl/token/{id}/rotate": "only a host, a person or a grant may",
     "POST /v1/acl/logout": "only the token of a login may",
 }
 NEVER_REFUSED = {
