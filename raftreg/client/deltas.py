@@ -257,10 +257,11 @@ async def deltas[T](
         except RaftregError as error:
             now_s = client.clock.monotonic()
             failing_since = now_s if failing_since is None else failing_since
-            over = patience_s is not None and now_s - failing_since >= patience_s
-            may_pass = transient(error) or client.awaits_token(error, now_s - failing_since)
+            failing_s = now_s - failing_since
+            over = patience_s is not None and failing_s >= patience_s
+            may_pass = token != client.present_token() or transient(error)
             is_cut = has_begun and isinstance(error, NoPath)
-            if over or not (may_pass or is_cut or token != client.present_token()):
+            if over or not (may_pass or is_cut or client.awaits_token(error, failing_s)):
                 raise
         table.restart()
         await client.pause(rounds)

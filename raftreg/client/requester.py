@@ -24,8 +24,7 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
-from raftreg.client.access.token_changes import TokenChanged, TokenChanges
-from raftreg.client.access.tokens import TokenFile
+from raftreg.client.access.tokens import TokenChanged, TokenChanges, TokenFile
 from raftreg.client.failures import IssuerDown, NoPath, classify, transient
 from raftreg.client.http import (
     FILTERED_HEADER,

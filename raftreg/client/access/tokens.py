@@ -1,12 +1,13 @@
 """Token of a client, from its arguments, from the environment, or from a file."""
 
+import asyncio
 import os
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from raftreg.errors import ConfigurationError
+from raftreg.errors import ConfigurationError, ConnectionLost
 
 #: Returns the present token; "" for none.
 TokenSource = Callable[[], str]
@@ -14,6 +15,7 @@ TokenSource = Callable[[], str]
 TOKEN_VARIABLES: Final = ("RAFTREG_HTTP_TOKEN", "RAFTREG_TOKEN", "CONSUL_HTTP_TOKEN")
 #: Variables with the path of a file, read if none of the above is set.
 TOKEN_FILE_VARIABLES: Final = tuple(f"{name}_FILE" for name in TOKEN_VARIABLES)
+_POLL_S: Final = 1.0
 
 
 def token_source(
@@ -69,3 +71,44 @@ class TokenFile:
         from raftreg.config.acl import token_in  # noqa: PLC0415  # heavy; only for a file
 
         return token_in(Path(path))
+
+
+class TokenChanged(ConnectionLost):
+    """A wait was ended because the client has another token now."""
+
+
+class TokenChanges:
+    """Reads a token every `_POLL_S` while a request waits, once for all of them."""
+
+    def __init__(self, token: TokenSource) -> None:
+        self._token = token
+        self._waits: dict[asyncio.Timeout, str] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    @asynccontextmanager
+    async def ending(self, sent: str) -> AsyncIterator[None]:
+        """Cancel a block, and raise `TokenChanged`, when the token is no longer the sent one."""
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._waits[scope] = sent
+                if self._timer is None:
+                    self._timer = self._later()
+                yield
+        except TimeoutError:
+            if scope.expired():
+                raise TokenChanged("the token has changed") from None
+            raise
+        finally:
+            del self._waits[scope]
+            if self._timer is not None and not self._waits:
+                self._timer.cancel()
+                self._timer = None
+
+    def _later(self) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(_POLL_S, self._poll)
+
+    def _poll(self) -> None:
+        present, self._timer = self._token(), self._later()
+        for scope, sent in self._waits.items():
+            if sent != present and not scope.expired():
+                scope.reschedule(0)

@@ -36,6 +36,7 @@ TOKEN_FROM_HEADER: Final = "X-Raftreg-Token-From"
 _BEARER: Final = "bearer "
 #: Audit mode does not open the routes below these paths: a token that they write is valid later.
 _STRICT: Final = ("/v1/acl/", "/v1/agent/token/", "/v1/datacenters/", "/v1/datacenter/")
+_RESTORE: Final = "/v1/snapshot"
 #: A host reports the end of these tokens itself.
 _OWN_SOURCES: Final = (AGENT_SOURCE, "default", "dns")
 
@@ -344,7 +345,7 @@ class Authorizer:
     def _check(self, request: web.Request, found: Authorization, needs: Needs) -> None:
         request[AUTHORIZATION] = found
         is_former = found.principal is not None and found.principal.is_former
-        if is_former and _is_strict(request) and _may_change(request):
+        if is_former and _may_change(request) and (_is_strict(request) or request.path == _RESTORE):
             raise PermissionDenied(
                 "Permission denied: this secret was rotated, and can't change access control"
             )

@@ -69,6 +69,8 @@ async def test_a_former_secret_works_but_changes_no_access_control(cluster, gran
     assert new not in str(await cluster.api.json("GET", "/v1/acl/token/self", **by(old)))
     with pytest.raises(Forbidden, match="was rotated"):
         await grants.write(USER, ["web"])
+    assert await status(cluster, MANAGEMENT) == 200
+    assert (await cluster.api.ask("PUT", "/v1/snapshot", **by(MANAGEMENT)))[0] == 403
 
 
 async def test_the_end_of_a_grace_period_ends_blocking_queries(cluster, grants):
