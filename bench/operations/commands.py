@@ -151,7 +151,6 @@ all acl auth-method list
 all acl binding-rule list
 all acl denials
 one acl enforce --yes
-one token print
 one invite create --json
   one invite revoke {ID}
 all invite list

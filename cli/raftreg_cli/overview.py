@@ -60,7 +60,7 @@ GROUPS: Final = {
     },
     "Control access": {
         "grant": "Let a user of this host act as a service",
-        "token": "Print the token that this user's commands send",
+        "token": "Print or rotate the token that this user's commands send",
         "login": "Exchange the JWT of a job, pod or CI run for a token",
         "logout": "Delete the token of a login",
         "acl": "Manage tokens, policies, roles and auth methods",

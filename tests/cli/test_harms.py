@@ -25,7 +25,7 @@ READING = """
     members, mesh breaker test, mesh breakers, mesh proxies, mesh retries, mesh sidecars, mesh top,
     nodes, operator autopilot health, operator raft peers, rollout history, rollout status, rtt,
     services list, services show, services watch, session info, session list, snapshot inspect,
-    status, tls ca status, token print, version, why
+    status, tls ca status, version, why
 """
 PROCESSES = """
     agent, bridge run, containers, demo, dev, edge run, envoy, kubernetes run,

@@ -177,7 +177,6 @@ status
 template --once --template ghost:out
 tls ca status
 tls ca update ghost
-token print
 token rotate --user ghost
 version
 watch --once --type key --key a

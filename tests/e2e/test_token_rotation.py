@@ -5,6 +5,7 @@
 
 import asyncio
 import itertools
+import json
 from collections import defaultdict
 from contextlib import AsyncExitStack, aclosing
 
@@ -199,6 +200,18 @@ async def test_locks_watches_and_calls_go_on_while_tokens_are_rotated(new_cluste
     history = await run(server, "history", "--limit", "1000", "--since", "10m")
     assert "its secret was rotated" in history
     assert not any(path.read_text().strip() in history for path in (host, grant, person))
+
+
+async def test_a_token_that_was_made_by_hand(new_cluster):
+    (server,) = new_cluster(servers=1, agents=0).servers
+    await set_up(server, "init")
+    made = json.loads(await run(server, "acl", "token", "create", "--lookups", "--json"))
+    new = await run(server, "acl", "token", "rotate", made["AccessorID"][:8], "--grace", "0")
+    assert await is_refused(server, made["SecretID"])
+    assert not await is_refused(server, new.strip())
+    own_id = json.loads(await run(server, "acl", "token", "read", "--json"))["AccessorID"]
+    assert "--token-file" in await run(server, "acl", "token", "rotate", own_id, code=2)
+    assert await run(server, "token") == (server.directory / "management-token").read_text()
 
 
 async def test_join_returns_when_the_running_agent_has_its_new_token(new_cluster):

@@ -57,6 +57,7 @@ BODIES = {
     "PUT /v1/acl/bootstrap": [{"BootstrapSecret": "x"}],
     "PUT /v1/acl/token": [{"ServiceIdentities": [{"ServiceName": "web"}]}],
     "PUT /v1/acl/token/{id}/clone": [NOBODY, {"Description": "d"}],
+    "PUT /v1/acl/token/{id}/rotate": [NOBODY, {"SecretID": "4" * 32, "GraceSeconds": 1}],
     "PUT /v1/acl/token/{id}": [NOBODY, {"Description": "d"}],
     "PUT /v1/acl/policy": [{"Name": "p{n}"}],
     "PUT /v1/acl/policy/{id}": [NOBODY, {"Name": "p"}],

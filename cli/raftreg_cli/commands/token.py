@@ -9,7 +9,7 @@ from raftreg.wording import duration_text
 from raftreg_cli.call import Call, with_client, with_output
 from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
-from raftreg_cli.lazy import CreatingGroup
+from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, show
 
 grace_option: Final = click.option(
@@ -27,25 +27,14 @@ def grace_text(grace_s: float) -> str:
     return f"The old one {f'ends in {duration_text(grace_s)}' if grace_s else 'has ended'}."
 
 
-class _PrintingGroup(CreatingGroup):
-    default = "print"
-
-
-@click.group(cls=_PrintingGroup)
-def token() -> None:
-    """Print or rotate the token that commands of this user send."""
-
-
-@token.command("print")
+@click.group(cls=LazyGroup, invoke_without_command=True)
 @click.option("--header", is_flag=True, help="Print it as an HTTP header, for `curl -H @FILE`.")
 @with_output
-def print_(header: bool, output: Output) -> None:
-    """Print the token that commands of this user send; it is empty if there is none.
-
-    `raftreg token rotate` gives it a new secret.
-    """
-    secret = find_target(is_command=True).token()
-    show(output, {"token": secret}, f"X-Consul-Token: {secret}" if header else secret)
+def token(header: bool, output: Output) -> None:
+    """Print the token that commands of this user send; it is empty if there is none."""
+    if click.get_current_context().invoked_subcommand is None:
+        secret = find_target(is_command=True).token()
+        show(output, {"token": secret}, f"X-Consul-Token: {secret}" if header else secret)
 
 
 @token.command()
