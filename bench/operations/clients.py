@@ -149,7 +149,8 @@ _MESH_METHODS = ("get", "head", "post", "put", "patch", "delete", "request", "st
 
 NOT_TIMED = {
     "sends no request": (
-        "add, close, distrust, pause, prefer, present_token, use, use_headers, awaits_token, while_token_is, uses, "
+        "add, close, distrust, pause, prefer, present_token, use, use_headers, uses, "
+        "awaits_token, while_token_is, "
         "MeshClient.close, MeshClient.deadline, MeshClient.incoming, MeshClient.local, "
         "MeshClient.metrics, MeshTransport.aclose, MeshTransport.close"
     ),
