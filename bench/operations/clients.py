@@ -145,6 +145,7 @@ _TABLE: list[_Call | list[_Call]] = [
         one("acl.create_token", {}),
         one("acl.token", "{made[AccessorID]}"),
         one("acl.update_token", "{made[AccessorID]}", {"Description": "x"}),
+        one("acl.rotate_token", "{made[AccessorID]}", "{made[AccessorID]}"),
         one("acl.delete_token", "{made[AccessorID]}"),
     ],
     [one("acl.clone_token", uuid_of("token-1")), also("acl.delete_token", "{made[AccessorID]}")],
@@ -156,6 +157,7 @@ _MESH_METHODS = ("get", "head", "post", "put", "patch", "delete", "request", "st
 NOT_TIMED = {
     "sends no request": (
         "add, close, distrust, pause, prefer, present_token, use, use_headers, uses, "
+        "awaits_token, while_token_is, "
         "MeshClient.close, MeshClient.deadline, MeshClient.incoming, MeshClient.local, "
         "MeshClient.metrics, MeshTransport.aclose, MeshTransport.close"
     ),

@@ -19,6 +19,7 @@ from raftreg.core.access.commands import (
     AclRoleDelete,
     AclRoleSet,
     AclTokenDelete,
+    AclTokenRotate,
     AclTokenSet,
 )
 from raftreg.core.access.invitations import (
@@ -468,6 +469,7 @@ Command = (
     | AclConfigure
     | AclBootstrap
     | AclTokenSet
+    | AclTokenRotate
     | AclTokenDelete
     | AclPolicySet
     | AclPolicyDelete

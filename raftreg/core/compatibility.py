@@ -7,9 +7,10 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.records import AclToken
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.former_rules import FORMER_FIELDS
-from raftreg.core.levels import FIRST, LASTING_REVOCATIONS, PEOPLE
+from raftreg.core.levels import FIRST, LASTING_REVOCATIONS, PEOPLE, ROTATION
 
 _NESTED = (tuple, msgspec.Struct)
 
@@ -17,6 +18,7 @@ _NESTED = (tuple, msgspec.Struct)
 FIELDS: Final[Mapping[tuple[type, str], int]] = {
     **FORMER_FIELDS,
     (Invitation, "person"): PEOPLE,
+    (AclToken, "former"): ROTATION,
     (RestoreChunk, "keep_entries"): LASTING_REVOCATIONS,
 }
 #: From this level on, `at_level` changes nothing.

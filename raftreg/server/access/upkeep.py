@@ -1,8 +1,8 @@
 """Duties of the leader for access control.
 
 It creates the configured management token, turns access control on, deletes expired and idle
-tokens and unneeded policies of hosts, makes the tokens of absent hosts dormant, and replaces tokens
-in prepared queries of earlier versions by their hashes.
+tokens, former secrets and unneeded policies of hosts, makes the tokens of absent hosts dormant, and
+replaces tokens in prepared queries of earlier versions by their hashes.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ import msgspec
 import structlog
 
 from raftreg.config import AccessSettings
-from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
+from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete, AclTokenRotate
 from raftreg.core.access.host_tokens import host_of, person_accessor
 from raftreg.core.access.invitation_writes import tracked_invitation, unneeded_policies
 from raftreg.core.access.invitations import AbsentSuspend, HostPoliciesTrim
@@ -83,6 +83,7 @@ class AccessUpkeep:
             self._initial_token(table)  # first, so that it works as soon as tokens are checked
             or self._mode(table)
             or self._expired(table)
+            or self._ended_grace(table)
             or self._absent(table)
             or self._plain_token()
             or self._first_uses()
@@ -139,6 +140,15 @@ class AccessUpkeep:
         found = [row.accessor for row in table.tokens.values() if 0 < row.expires_ms <= now_ms]
         found += (each for each in self._idle() if not table.tokens[each].expires_ms)
         return AclTokenDelete(accessors=tuple(found[:DELETED_TOGETHER_MAX])) if found else None
+
+    def _ended_grace(self, table: AclTable) -> Command | None:
+        """Remove a former secret that has ended, which also ends the requests that wait with it."""
+        now_ms = self._now_ms()
+        for row in table.tokens.values():
+            if row.former and row.former.until_ms <= now_ms:
+                same = row.secret_hash
+                return AclTokenRotate(accessor=row.accessor, present_hash=same, secret_hash=same)
+        return None
 
     def _idle(self) -> list[str]:
         """Return the idle tokens of logins, once this server has led for `REPORTS_MS`."""
