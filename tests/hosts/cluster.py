@@ -152,7 +152,24 @@ class Cluster:
         return command.replace(INVITATION, self._invitations.get(for_server, INVITATION))
 
     async def _as_shown(self, step: Step) -> bool:
-        output = await self.run(step.host, step.command)
+        if step.keeps_running:
+            return await self._started(step)
+        command = step.command
+        if step.exit_code:
+            command = f"{command}\ntest $? = {step.exit_code}"
+        output = await self.run(step.host, command)
         where = f"line {step.line}: {step.host}$ {step.command}"
         assert step.accepts(output), f"{where}\nshown:\n{step.shown}printed:\n{output}"
         return True
+
+    async def _started(self, step: Step) -> bool:
+        """Start a step that keeps running, and wait for the output that the page shows."""
+        log = self[step.host].logs / f"line-{step.line}.log"
+        with log.open("w") as file:
+            await self[step.host].start(step.command, stdout=file)
+
+        async def is_shown() -> bool:
+            assert step.accepts(output := log.read_text()), output
+            return True
+
+        return await until(step.command, is_shown)

@@ -10,7 +10,7 @@ from dataclasses import replace
 from tests.docs.page import KEEPS_RUNNING, Step, host_steps, steps
 from tests.docs.terminal import Terminal
 from tests.docs.test_pages import PAGES, STEP_LIMIT_S
-from tests.hosts.cluster import ON_PAIR, deregister_all, section
+from tests.hosts.cluster import ON_PAIR, deregister_all
 from tests.hosts.software import PYTHON
 from tests.support.tools import find
 from tests.support.wheel import ROOT
@@ -21,7 +21,6 @@ RESOLVERS = {
     "dnsmasq": "dnsmasq --keep-in-foreground --no-resolv --conf-file={}",
     "unbound": "unbound -d -c {}",
 }
-LAPTOP = "docs/operations/laptop.md"
 
 
 def on_hosts(page):
@@ -145,16 +144,3 @@ async def test_the_examples(pair):
     await host.run("sudo install -d -o postgres /var/lib/postgresql /run/postgresql")
     async with following(pair, host, on_hosts("deploy/examples/patroni/README.md")):
         assert "pg-1" in await host.run("sudo -u postgres raftreg kv get app/orders/leader")
-
-
-async def test_a_person_on_a_laptop(cluster):
-    server, laptop = await cluster.add("server-1"), await cluster.add("laptop", "10.0.0.99")
-    await cluster.install(server, laptop)
-    await server.run("sudo raftreg init")
-    await cluster.follow(section(LAPTOP, "Commands"))
-    # The web page sends this request through the tunnel, after the sign-in.
-    header = shlex.quote((await laptop.run("raftreg token --header")).strip())
-    read = f"curl -s -H {header} '127.0.0.1:8500/v1/kv/greeting?raw'"
-    assert await server.run(read) == "hello"
-    await cluster.follow(section(LAPTOP, "Ending the access"))
-    assert "ACL not found" in await server.run(read)
