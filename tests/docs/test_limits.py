@@ -72,6 +72,7 @@ ROWS = [
     "server.rollout.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.access.bodies.LINKS_MAX",
+    "schema.access.joining.GRACE_S_MAX",
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
     "core.access.invitation_writes.INVITATIONS_MAX "
     "schema.access.joining.ADDRESSES_MAX SERVICES_MAX",
