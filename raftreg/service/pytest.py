@@ -16,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from raftreg.client.access.client_file import DIRECTORY_VARIABLE, SERVER_TOKEN
+from raftreg.client.access.client_file import DIRECTORY_VARIABLE, NAME, SERVER_TOKEN
 from raftreg.client.access.defaults import ADDRESS_VARIABLES
 from raftreg.client.access.tokens import TOKEN_VARIABLES
 from raftreg.client.sync import RegistryClient
@@ -48,9 +48,19 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "raftreg(config, grant): options of the fixture `registry`")
     config.stash[_DEFAULTS] = {name: config.getini(f"raftreg_{name}") for name in _OPTIONS}
     if any(config.stash[_DEFAULTS].values()):
-        held = ExitStack()
-        config.add_cleanup(held.close)
-        _hide_clusters(held.enter_context(pytest.MonkeyPatch.context()), held)
+        _hide_clusters_from_all(config)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """With a marker, clients of wider fixtures and of other tests find no cluster."""
+    if any(item.get_closest_marker("raftreg") for item in items):
+        _hide_clusters_from_all(config)
+
+
+@pytest.fixture(autouse=True)
+def _registry_of_a_marker(request: pytest.FixtureRequest) -> None:
+    if request.node.get_closest_marker("raftreg"):
+        request.getfixturevalue("registry")
 
 
 @pytest.fixture
@@ -101,6 +111,16 @@ def _options(request: pytest.FixtureRequest) -> dict[str, list[str]]:
             values = value if isinstance(value, list | tuple) else [value]
             options[name] = [str(each) for each in values if each is not None]
     return options
+
+
+def _hide_clusters_from_all(config: pytest.Config) -> None:
+    """Until the end of the run, give clients outside the fixture an address without a listener."""
+    held = ExitStack()
+    config.add_cleanup(held.close)
+    monkeypatch = held.enter_context(pytest.MonkeyPatch.context())
+    _hide_clusters(monkeypatch, held)
+    file = Path(os.environ[DIRECTORY_VARIABLE], NAME)
+    file.write_text(f'http_addr = "unix://{os.devnull}/use-the-fixture-registry"')
 
 
 def _hide_clusters(monkeypatch: pytest.MonkeyPatch, held: ExitStack) -> None:

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 
 from bench.issuer import RULE, Issuer
 from raftreg.core.access.host_tokens import accessors_of
+from raftreg.core.access.records import hash_secret
+from raftreg.runtime.clock import new_id
 from raftreg.tls.authority import Pair, Role, Validity, make_certificate
 from tests.ageing.durations import HOUR_S
 from tests.ageing.site import DAY_S
@@ -219,6 +221,32 @@ async def expiring_token(site):
 @deadline(30 * DAY_S, "*.login_idle_s *.RECORD_EVERY_MS Table.LOGIN_USES")
 async def idle_token(site):
     return await login(site, "idle")
+
+
+async def person(site, name, **terms):
+    secret_hash = hash_secret(await site.join(None, User=name, **terms))
+    await eventually(lambda: site.state.acl.token_with(secret_hash))
+    return missing(lambda: site.state.acl.tokens, site.state.acl.token_with(secret_hash).accessor)
+
+
+@deadline(30 * DAY_S, "PersonTerms.ttl_ms")
+async def token_of_a_person(site):
+    return await person(site, "guest", TokenTTLSeconds=30 * DAY_S)
+
+
+@deadline(90 * DAY_S, "*.problems.UNUSED_MS PersonTerms.used_ms")
+async def unused_token_of_a_person(site):
+    await person(site, "absent")
+    return warned(site, "person_token_unused", site.follow_remedy)
+
+
+@deadline(DAY_S, "FormerSecret.until_ms")
+async def former_secret(site):
+    accessor = (await site("PUT acl/token", {}))["AccessorID"]
+    await site(f"PUT acl/token/{accessor}/rotate", {"SecretID": new_id(), "GraceSeconds": DAY_S})
+    return missing(
+        lambda: {it.accessor for it in site.state.acl.tokens.values() if it.former}, accessor
+    )
 
 
 @deadline(6 * DAY_S, "Root.rotated_out_ms Root.trusted_until")

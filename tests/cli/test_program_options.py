@@ -43,7 +43,7 @@ def commands(group=cli, path=()):
 
 def test_each_command_with_any_number_of_words_is_known():
     found = {name for name, each in commands() if any(p.nargs == -1 for p in each.params)}
-    without_program = {"acl token delete", "config write", "edge add", "mesh split"}
+    without_program = {"acl token delete", "config write", "edge add", "mesh forward", "mesh split"}
     assert found - without_program - {"grant create", "grant revoke"} == set(BEFORE)
 
 

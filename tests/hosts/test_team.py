@@ -41,7 +41,10 @@ async def test_each_does_their_own_work(cluster):
     header = await developer.run("RAFTREG_CONTEXT=production raftreg token --header")
     read = f"curl -s -H {shlex.quote(header.strip())} '127.0.0.1:8500/v1/kv/app/payment/limit?raw'"
     assert await server.run(read) == "500"
+    await cluster.run("ops", "raftreg invite --user developer --auditor")  # one more to revoke
     await cluster.follow(leaving)
+    assert "developer" not in await cluster.run("ops", "raftreg invite list")
+    assert (await cluster.attempt("ops", "raftreg invite revoke --user developr")).code == 4
     assert "ACL not found" in await server.run(read)
 
     refused = await developer.attempt("raftreg mesh forward ledger:9192 --as web")

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import raftreg.server.app  # noqa: F401  imports all errors of servers
 import raftreg_agent.app  # noqa: F401  and those of agents
-from raftreg.errors import NoLeader, RaftregError, StoreFull
+from raftreg.errors import BadStatus, MeshRefused, NoLeader, RaftregError, StoreFull
 
 
 def _tree(root: type[RaftregError]) -> Iterator[type[RaftregError]]:
@@ -19,7 +19,11 @@ def test_failures_of_the_cluster_have_the_status_that_is_repeated() -> None:
     Sidecars answer for services, in the statuses of a gateway. A full store is no failure that a
     repetition mends.
     """
-    kinds = [kind for kind in _tree(RaftregError) if "dataplane" not in kind.__module__]
+    kinds = [
+        kind
+        for kind in _tree(RaftregError)
+        if "dataplane" not in kind.__module__ and not issubclass(kind, MeshRefused | BadStatus)
+    ]
     assert len(kinds) > 20
     assert [kind for kind in kinds if kind.http_status > 500] == [StoreFull]
 

@@ -151,6 +151,8 @@ async def access(write):
     own = (await write("PUT /v1/acl/token", body={}))["AccessorID"]
     await write("PUT /v1/acl/token/{id}", own, body={"Description": "b"})
     await write("PUT /v1/acl/token/{id}/clone", own, body={})
+    secret = {"SecretID": "5ec2e700-0000-4000-8000-000000000000"}
+    await write("PUT /v1/acl/token/{id}/rotate", own, body=secret)
     await write("DELETE /v1/acl/token/{id}", own)
     await write("PUT /v1/acl/binding-rule", body=RULE)
     login = {"AuthMethod": "ci", "BearerToken": signed()}

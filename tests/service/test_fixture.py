@@ -150,7 +150,7 @@ from raftreg.errors import Forbidden
 AT_IMPORT = find_target()
 
 def test_import():
-    assert (AT_IMPORT.addresses, AT_IMPORT.token()) == (["127.0.0.1:8500"], "")
+    assert "use-the-fixture" in AT_IMPORT.addresses[0] and not AT_IMPORT.token()
 
 def test_ini(registry, registry_admin):
     assert registry.kv.put("app/web/a", "1") and registry.kv.put("app/jobs/a", "1")
@@ -168,6 +168,25 @@ def test_neither(registry, registry_admin):
 """
     output = project(tests, "raftreg_config = deploy/mesh\nraftreg_grant = web jobs")
     assert "4 passed" in output, output
+
+
+def test_a_marker_implies_the_fixture_and_wider_fixtures_reach_nothing(project):
+    output = project("""
+from raftreg.client.sync import RegistryClient
+from raftreg.errors import Unreachable
+
+@pytest.fixture(scope="module")
+def early():
+    with RegistryClient(timeout_s=0.2) as client:
+        yield client
+
+@pytest.mark.raftreg(grant="web")
+def test_it(early):
+    assert RegistryClient().kv.put("app/web/a", "1")
+    with pytest.raises(Unreachable, match="use-the-fixture-registry"):
+        early.kv.get("app/web/a")
+""")
+    assert "1 passed" in output, output
 
 
 def test_the_guide_reloads_settings_and_leads_again_under_a_grant(project):

@@ -18,7 +18,7 @@ from raftreg_cli.output import printable
 
 #: Comments in a person's `client.toml`. They are no fields, which clients of 0.5 would refuse.
 USER: Final = "# Person: "
-FIXED: Final = "# The addresses are not updated: they are from `raftreg invite --address`."
+FIXED: Final = "# The addresses are not updated: they are from `invite --address`."
 #: Seconds between two updates while the first server answers, and the time limit of an update.
 _UPDATE_EVERY_S, _UPDATE_S = 60.0, 1.0
 _ONLY_ASKING: Final = ("/v1/acl/login/dry-run", "/v1/internal/acl/authorize")

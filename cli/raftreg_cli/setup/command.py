@@ -1,6 +1,7 @@
 """`raftreg init`, `raftreg join` and `raftreg leave`."""
 
 import functools
+import os
 import shlex
 import sys
 from collections.abc import Callable
@@ -12,10 +13,11 @@ import click
 from click.core import ParameterSource
 
 from raftreg.client.access import client_file, contexts
-from raftreg.client.access.defaults import find_target
+from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
+from raftreg.client.access.tokens import is_half_rotated
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
-from raftreg.errors import ConfigurationError
+from raftreg.errors import ConfigurationError, Conflict
 from raftreg.schema.access.joining import Word, parse_word, read_word
 from raftreg.wording import counted
 from raftreg_cli.call import with_output
@@ -251,6 +253,14 @@ def leave(force: bool, directory: Path | None, output: Output) -> None:
     if current and not current.directory:
         raise ConfigurationError("the current context is dev, which can't be left: select another")
     place = current.directory if current else directory
+    if current and current.file().is_of_person and any(map(os.environ.get, ADDRESS_VARIABLES)):
+        _require_same_cluster(current.name)
+    own = Path(client_file.read_client_file(place).token_file)
+    if not force and is_half_rotated(own):  # the valid secret may be the one that is not sent
+        raise Conflict(
+            "a rotation of the token was interrupted: first run `raftreg token rotate` again, or "
+            "leave without a revocation by --force"
+        )
     if place and (person := Person(place)).has_joined:
         process.run(person.leave(force=force))
         fate, name = "still valid" if force else "revoked", person.name or person.directory
@@ -267,6 +277,13 @@ def leave(force: bool, directory: Path | None, output: Output) -> None:
     with layout.locked():
         left = process.run(leaving.leave(layout, force=force))
     show(output, {"changed": True, "node": left.node, "data": str(left.data)}, left.text())
+
+
+def _require_same_cluster(context: str) -> None:
+    """Raise `ConfigurationError` if a variable leads commands away from the current context."""
+    if find_target(is_command=True).context is None:
+        name = next(filter(os.environ.get, ADDRESS_VARIABLES))
+        raise ConfigurationError(f"{name} names another cluster than context {context}: unset it")
 
 
 def _show_files(output: Output, files: dict[str, str]) -> None:

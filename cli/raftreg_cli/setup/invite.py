@@ -7,6 +7,7 @@ import click
 from raftreg.client.options import segment
 from raftreg.core.access import invitations
 from raftreg.core.access.records import hash_secret
+from raftreg.errors import NotFound
 from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import (
     INVITATIONS_PATH,
@@ -184,20 +185,29 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
 
 
 @invite.command()
-@click.argument("invitation_id", metavar="ID")
+@click.argument("invitation_id", metavar="[ID]", required=False)
+@click.option("--user", type=not_blank, metavar="NAME", help="All invitations of this person.")
 @harmless
 @with_client
-async def revoke(call: Call, invitation_id: str) -> None:
-    """Revoke an invitation, given by its ID or its full text.
+async def revoke(call: Call, invitation_id: str | None, user: str | None) -> None:
+    """Revoke an invitation, given by its ID or its full text, or those of a person.
 
     Hosts and datacenters that have used it stay. A person loses the token.
     """
-    if invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
-        invitation_id = invitations.invitation_id(
-            hash_secret(parse_word(invitation_id).secret.hex())
-        )
-    await call.client.request("DELETE", f"{INVITATIONS_PATH}/{segment(invitation_id)}")
-    call.show({"id": invitation_id, "revoked": True}, f"Revoked invitation {invitation_id}.")
+    if (invitation_id is None) == (user is None):
+        raise click.UsageError("give either ID or --user")
+    if invitation_id is None:
+        listed = (await call.client.request("GET", INVITATIONS_PATH)).json(list[InvitationJson])
+        if not (ids := [each.id for each in listed if each.user == user]):
+            raise NotFound(f"{user!r} has no invitation: see `raftreg invite list`")
+    elif invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
+        ids = [invitations.invitation_id(hash_secret(parse_word(invitation_id).secret.hex()))]
+    else:
+        ids = [invitation_id]
+    for each in ids:
+        await call.client.request("DELETE", f"{INVITATIONS_PATH}/{segment(each)}")
+    shape = {"user": user, "ids": ids} if user else {"id": ids[0]}
+    call.show(shape | {"revoked": True}, "\n".join(f"Revoked invitation {each}." for each in ids))
 
 
 def _person(invitation: InvitationJson) -> str:

@@ -125,7 +125,7 @@ class Person:
             stored = selection.stored_name()
             if not force and exists(self._token):
                 await self._revoke()
-            for path in self._files:
+            for path in (*self.directory.glob(f".{self._token.name}.*.new"), *self._files):
                 path.unlink(missing_ok=True)
             if not self.name:
                 return

@@ -7,16 +7,16 @@
 """
 
 import glob
-import hashlib
 import os
 import shlex
 import stat
 from pathlib import Path
 
 from raftreg.client.access.client_file import TOKENS, data_directory, user_name
+from raftreg.client.access.tokens import successor_of
 from raftreg.client.api import RegistryClient
 from raftreg.config import token_in
-from raftreg.config.acl import LOOKUP_TOKEN, TOKEN_BYTES_MAX
+from raftreg.config.acl import LOOKUP_TOKEN
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, NotFound, RaftregError
 from raftreg.runtime.clock import new_id
@@ -72,10 +72,10 @@ def _own_file(client: RegistryClient, user: str | None) -> Path:
         )
     if not (path.name and os.access(path.resolve().parent, os.W_OK, effective_ids=True)):
         user = user or (user_name() if path.parent.name == TOKENS else None)
-        option = f" --user {shlex.quote(user)}" if user else ""
-        raise ConfigurationError(
-            f"this user may replace no token file: run `sudo raftreg token rotate{option}`"
+        command = shlex.join(
+            ("sudo", "raftreg", "token", "rotate", *(("--user", user) if user else ()))
         )
+        raise ConfigurationError(f"this user may replace no token file: run `{command}`")
     return path.absolute()
 
 
@@ -101,13 +101,8 @@ def _refuse_stored(layout: Layout, secret: str) -> None:
 
 
 def _pending(file: Path) -> Path:
-    """Return a file with the successor of the secret in a file; create it unless it exists.
-
-    Its name follows from the present secret, so the successor of an earlier one is never used.
-    """
-    with file.open("rb") as opened:
-        mark = hashlib.sha256(opened.read(TOKEN_BYTES_MAX)).hexdigest()[:8]
-    path = file.with_name(f".{file.name}.{mark}.new")
+    """Return a file with the successor of the secret in a file; create it unless it exists."""
+    path = successor_of(file)
     if not exists(path):
         for earlier in file.parent.glob(f".{glob.escape(file.name)}.????????.new"):
             earlier.unlink()

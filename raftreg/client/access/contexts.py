@@ -92,6 +92,8 @@ def current() -> Context | None:
         ConfigurationError: It does not exist, or both variables are set.
     """
     name, directory = os.environ.get(CONTEXT_VARIABLE), os.environ.get(DIRECTORY_VARIABLE)
+    if name == "":  # an unset variable of a script must not choose the selected cluster
+        return named(name, CONTEXT_VARIABLE)
     if name and directory:
         raise variables_conflict(DIRECTORY_VARIABLE)
     if directory:

@@ -2,9 +2,11 @@
 
 import re
 import shlex
+from pathlib import Path
 from typing import Final
 
 from raftreg.client.access.client_file import ClientFile, user_name
+from raftreg.client.access.tokens import is_half_rotated
 from raftreg.model import SERVER_SERVICE
 
 #: Part of each refusal that names a permission.
@@ -38,12 +40,10 @@ def token_remedy(
     is_unknown = refusal.startswith(UNKNOWN_TOKEN) and "auth method" not in refusal
     if file is None or not (found or is_unknown):
         return ""
+    if is_unknown and is_half_rotated(Path(file.present_token_file())):
+        return "A rotation of this token was interrupted: run `raftreg token rotate` again."
     if not file.is_of_host:
-        wanted = "For a new token, get an invitation"
-        if found:
-            right = _least_right(found[1], found[2], found[3] or "")
-            wanted = f"For that, ask an administrator for an invitation that also has {right}"
-        return f"{wanted}, and run `raftreg leave` and `raftreg join` here."
+        return _for_person(found, Path(file.token_file).parent)
     grant = f"`sudo raftreg grant {{}} --user {shlex.quote(user_name())}`".format
     if found is None:
         if file.grant_file():
@@ -66,9 +66,19 @@ def token_remedy(
     return f"Run it {sudo}{other if resource in {'key', 'session'} else ''}."
 
 
+def _for_person(permission: re.Match[str] | None, directory: Path) -> str:
+    """Return how a person gets a permission, or a new token for None."""
+    wanted = "For a new token, get an invitation"
+    if permission:
+        right = _least_right(permission[1], permission[2], permission[3] or "")
+        wanted = f"For that, ask an administrator for an invitation that also has {right}"
+    leave = f"`raftreg leave --dir {shlex.quote(str(directory))}`"  # whatever context is selected
+    return f"{wanted}, and run {leave} and `raftreg join` here."
+
+
 def _least_right(resource: str, level: str, name: str) -> str:
-    """Return the narrowest option of `raftreg invite --user` that gives a permission."""
-    service = _KEY.match(name) if resource == "key" else None
+    """Return the narrowest option of `raftreg invite` that gives a permission."""
+    service = _KEY.match(name) if resource == "key" and name.count("/") > 1 else None
     if resource in {"service", "intention"} and level == "write":
         service = _SERVICE.match(name)
     if service and service[1] != SERVER_SERVICE:

@@ -73,6 +73,29 @@ class TokenFile:
         return token_in(Path(path))
 
 
+def successor_of(file: Path) -> Path:
+    """Return the path at which a rotation stores the next secret of a token file.
+
+    Its name follows from the present secret, so the successor of an earlier one is never used.
+
+    Raises:
+        OSError: The file can't be read.
+    """
+    import hashlib  # noqa: PLC0415  # heavy; only for a rotation
+
+    with (file := file.resolve()).open("rb") as opened:
+        mark = hashlib.file_digest(opened, "sha256").hexdigest()[:8]
+    return file.with_name(f".{file.name}.{mark}.new")
+
+
+def is_half_rotated(file: Path) -> bool:
+    """Return whether a rotation of a token file has begun, and was not finished."""
+    try:
+        return successor_of(file).exists()
+    except OSError:
+        return False
+
+
 class TokenChanged(ConnectionLost):
     """A wait was ended because the client has another token now."""
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Cause, fold
+from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.history.records import PARTS, Part, Place, Record
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 from raftreg.http.access.permissions import Authorization
@@ -58,7 +59,9 @@ class Filter:
         if self.parts == PARTS:
             return where, []
         if part == "other":
-            return where, [of_service(name) for name in {self.service, ""}]
+            return where, [
+                of_service(name) for name in {self.service, "", self.service and WILDCARD}
+            ]
         if part == "keys":
             keys = key_range(self.key) if self.key else prefix_range(self.prefix or "")
             return where, [of_keys(keys)]
@@ -76,6 +79,7 @@ class Filter:
         if record.kind in ("key", "restore"):
             return True
         is_of_service = self.service in ("", fold(record.service)) or record.node in self.hosts
+        is_of_service |= record.kind == "config" and record.service == WILDCARD
         return "catalog" in self.parts and is_of_service and self.node in ("", fold(record.node))
 
 

@@ -44,7 +44,7 @@ LIMITS = (
 OTHERS = """
     --accessor --address --as --bearer-token-command --bearer-token-file --bind-name --bind-type
     --config --data-dir --description --dir --display-name --meta --name --node-identity --since
-    --token-sink-file --type
+    --grace --token-sink-file --type
 """
 
 

@@ -37,7 +37,7 @@ async def test_a_person_works_until_the_invitation_is_revoked(cluster, person, t
         await cluster.api.json("DELETE", f"{PATH}/{listed['ID']}", **by(MANAGEMENT))
         with pytest.raises(Forbidden, match="revoked"):
             await person.join(word, LIMIT_S)
-        with pytest.raises(Forbidden, match=r"(?s)ACL not found.*`raftreg leave`"):
+        with pytest.raises(Forbidden, match=r"(?s)ACL not found.*`raftreg leave --dir /"):
             await client.kv.get("a")
     new = await cluster.invite(User="ops")
     with pytest.raises(Conflict, match="raftreg leave"):

@@ -9,6 +9,8 @@ from click.testing import CliRunner
 
 from raftreg.client.access import client_file, contexts
 from raftreg.client.access.defaults import find_target
+from raftreg.client.access.remedies import token_remedy
+from raftreg.client.access.tokens import successor_of
 from raftreg.client.tls import TlsOptions
 from raftreg_cli.main import cli
 from tests.client.access.test_one_registry import (
@@ -157,3 +159,21 @@ def test_a_shell_completes_the_names():
     words = {"COMP_WORDS": "raftreg context use st", "COMP_CWORD": "3"}
     env = words | {"_RAFTREG_COMPLETE": "bash_complete"}
     assert CliRunner().invoke(cli, env=env, prog_name="raftreg").stdout == "plain,staging\n"
+
+
+def test_an_empty_variable_does_not_choose_the_selection(monkeypatch):
+    monkeypatch.setenv("RAFTREG_CONTEXT", "")
+    assert "no context ''" in refusal([*ANY, *WITH_AGENT])
+
+
+def test_leave_refuses_beside_the_address_of_another_cluster(staging, monkeypatch):
+    run("context use staging")
+    monkeypatch.setenv("RAFTREG_HTTP_ADDR", "127.0.0.1:9")
+    assert "another cluster than context staging" in run("leave --force", 2).stderr
+
+
+def test_an_interrupted_rotation_is_named_and_stops_leave(staging):
+    run("context use staging")
+    successor_of(staging / "token").write_text("new")
+    assert "token rotate" in token_remedy("ACL not found", find_target().file)
+    assert "interrupted" in run("leave", 5).stderr

@@ -83,7 +83,10 @@ async def test_logins_and_invitations_show_no_secret(api, tmp_path):
     await api.server.write(BindingRuleSet(rule=replace(rule, bind_name="ops"), update=True))
     assert await last(api) == [("bind_name", "dev", "ops")]
     await admit(api, "bob", "bob's")
-    assert (await changes(api, **ADMIN))[2]["Differences"] == [{"Path": "user", "New": "bob"}]
+    assert (await changes(api, **ADMIN))[2]["Differences"] == [
+        {"Path": "user", "New": "bob"},
+        {"Path": "admin", "New": True},
+    ]
     stored = on_disk(tmp_path / "history")
     assert b"s3cret" not in stored
     assert hash_secret("bob's") not in stored
@@ -199,3 +202,11 @@ async def test_the_values_of_an_entry_need_the_right_to_read_it(api):
     assert await last(api, **by(auditor)) == [("Sources[web].Action", "deny", "allow")]
     assert await last(api, **by(reader)) == []
     assert len(await changes(api, "service=pay", **by(reader))) == 2
+
+
+async def test_an_intention_to_all_services_is_a_change_of_each(api):
+    path = "/v1/connect/intentions/exact?source=web&destination=*"
+    await api.json("PUT", path, json={"Action": "allow"}, **ADMIN)
+    assert [each["Name"] for each in await changes(api, "service=pay", **ADMIN)] == [
+        "service-intentions/*"
+    ]
