@@ -83,7 +83,9 @@ async def all_local_instances_die(host, command, instance):
     await host.until("tail -20 calls", "west\n" * 20)
     await host.run("touch done")
     await caller.wait()
-    served = [side for side, _ in groupby((await host.run("cat calls")).splitlines())]
+    # The kill may cut the one response that is under way.
+    calls = re.sub(r"curl: \((18|52|56)\).*\n", "", await host.run("cat calls"), count=1)
+    served = [side for side, _ in groupby(calls.splitlines())]
     assert (served[0], served[-1], set(served)) == ("west", "west", {"west", "east"})
     kill(instance)
 
