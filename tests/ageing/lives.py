@@ -77,6 +77,7 @@ async def tokens(site, programs, name):
     role = await site("PUT acl/role", {"Name": name, "Policies": [{"Name": name}]})
     token = {"Description": name, "Roles": [{"Name": name}]}
     lasting = await site("PUT acl/token", token)
+    await site(f"PUT acl/token/{lasting['AccessorID']}/rotate", {"SecretID": new_id()})
     expiring = await site("PUT acl/token", token | {"ExpirationTTL": "1h"})
     await site("PUT acl/auth-method", programs.issuer.method() | {"Name": name})
     rule = await site("PUT acl/binding-rule", RULE | {"AuthMethod": name})

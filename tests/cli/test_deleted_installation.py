@@ -34,6 +34,7 @@ pytestmark = pytest.mark.system
 PACKAGES = {each.__name__: Path(*each.__path__) for each in (raftreg, raftreg_agent, raftreg_cli)}
 #: Imports in functions that a process does not reach after its start: by module, or by target.
 ONLY_AT_THE_START = {
+    "raftreg_cli.contexts.remote",
     "raftreg_cli.processes.process",
     "raftreg_cli.processes.serve",
     "raftreg.dataplane.telemetry.spans",
@@ -44,6 +45,7 @@ NEVER_USED = {
     "raftreg.client.history.api",  # for short commands
     *("raftreg_cli.consul_image.program", "raftreg_cli.consul_image.info"),  # before any command
     "raftreg.client.registration",  # for users of the library
+    *("raftreg.client.leader", "raftreg.client.settings"),  # likewise
     "raftreg.client.transport.user_session",  # likewise
 }
 PROGRAM = """

@@ -17,7 +17,7 @@ def inputs(size: Size) -> Iterator[Request]:
     """Yield the inputs. All have "history" in their name, since some need the inputs before."""
     yield Request("GET /v1/history/status")
     yield from listing(_TIMELINE)
-    for query in ("oldest", "prefix=app/", "service=big", "node=locker", "accessor=none"):
+    for query in ("oldest", "prefix=app/", "service=big", "node=locker", "accessor=deadbeef"):
         yield Request(f"{_TIMELINE}&{query}")
     yield from _service(size)
     yield from _deleted_trees(size)
