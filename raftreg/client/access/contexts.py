@@ -92,7 +92,7 @@ def current() -> Context | None:
         ConfigurationError: It does not exist, or both variables are set.
     """
     name, directory = os.environ.get(CONTEXT_VARIABLE), os.environ.get(DIRECTORY_VARIABLE)
-    if name == "":  # an unset variable of a script must not choose the selected cluster
+    if name == "" and not directory:  # a script's unset variable must not choose the selection
         return named(name, CONTEXT_VARIABLE)
     if name and directory:
         raise variables_conflict(DIRECTORY_VARIABLE)

@@ -109,7 +109,7 @@ def _context(given: Sequence[str] | None, *, tls: bool) -> Context | None:
     Raises:
         ConfigurationError: See `contexts.current`. Or a variable has another registry's address.
     """
-    is_named = CONTEXT_VARIABLE in os.environ
+    is_named = bool(os.environ.get(CONTEXT_VARIABLE))
     try:
         context = contexts.current()
     except ConfigurationError:
