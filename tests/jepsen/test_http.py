@@ -254,14 +254,16 @@ _KINDS = {
     for name, kind in vars(module).items()
     if isinstance(kind, type) and issubclass(kind, RaftregError) and kind is not RaftregError
 }
+#: A client raises these itself; no response has them.
+_OF_CLIENTS = "BadStatus MeshRefused NoConfiguration NotHttp TlsFailed Unanswered Unreachable"
 
 
-@pytest.mark.parametrize("name", sorted(_KINDS.keys() - {"Unreachable", "NotHttp"}))
+@pytest.mark.parametrize("name", sorted(_KINDS.keys() - _OF_CLIENTS.split()))
 def test_a_failure_is_definite_if_raftreg_declares_it(name: str) -> None:
     """The harness and raftreg agree on definite errors.
 
     Too many INFOs make a history weak; a FAIL for an operation that may have happened makes it
-    wrong. An agent that reached no server returns NoLeader, never one of the other two.
+    wrong. An agent that reached no server returns NoLeader.
     """
     kind = _KINDS[name]
     assert outcome(_told(kind("text"))) is (Type.FAIL if kind.definite else Type.INFO)
