@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import structlog
 
+from raftreg.raft.errors import CorruptSnapshot
 from raftreg.runtime.clock import pause
 
 log = structlog.get_logger(__name__)
@@ -30,7 +31,9 @@ class SnapshotThreads:
         def ended(ran: asyncio.Future[None]) -> None:
             if not ran.cancelled() and not self._is_stopped:
                 error = ran.exception()
-                if error is not None:
+                if isinstance(error, CorruptSnapshot):  # parts were lost; the leader sends it again
+                    log.warning("received_snapshot_discarded", file=error.file)
+                elif error is not None:
                     log.error("snapshot_failed", error=str(error))
                 done(error)
                 self._wake()
