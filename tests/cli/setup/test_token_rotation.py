@@ -1,4 +1,4 @@
-"""Who may rotate a token, and what follows its file. `tests/e2e` rotates under load."""
+"""The right to rotate a token, and the clients that follow its file. `tests/e2e` adds load."""
 
 import asyncio
 from contextlib import aclosing

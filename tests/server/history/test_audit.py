@@ -1,4 +1,4 @@
-"""Who changed what, from what to what."""
+"""Records name the actor of a change, and its old and new values."""
 
 import msgspec
 import pytest
