@@ -1,7 +1,8 @@
 """`raftreg token rotate`: gives the token in a file a new secret, while its programs run.
 
 1. The new secret is stored beside the file. After a kill, the next run sends the same secret.
-2. The cluster gets it, and keeps the old one for at least the default grace period.
+2. The cluster gets it, and keeps the old one for the longest grace period, so that a kill stops no
+   program. Only a secret that shall end at once gets the default period instead.
 3. It replaces the file, and the process of a host takes it.
 4. The grace period is cut to the chosen one. So no program that follows the file is refused.
 """
@@ -21,7 +22,7 @@ from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, NotFound, RaftregError
 from raftreg.runtime.clock import new_id
 from raftreg.runtime.durable import exists, replacing, sync_directory
-from raftreg.schema.access.joining import GRACE_S
+from raftreg.schema.access.joining import GRACE_S, GRACE_S_MAX
 from raftreg_cli.setup.grant import Grants
 from raftreg_cli.setup.host import Host, hand_over_tokens
 from raftreg_cli.setup.layout import PRIVATE, Layout
@@ -49,16 +50,19 @@ async def rotate(client: RegistryClient, user: str | None, grace_s: float) -> Pa
         target = file.resolve()
         pending = _pending(target)
         secret = token_in(pending)
-        await _send(client, accessor, secret, max(grace_s, GRACE_S))
+        await _send(client, accessor, secret, GRACE_S_MAX if grace_s else GRACE_S)
         lookup = config / LOOKUP_TOKEN
         if is_host and exists(lookup) and token_in(lookup) == lookup_secret(token_in(file)):
             _write_like(lookup, lookup, lookup_secret(secret))
         pending.replace(target)
         sync_directory(target.parent)
-        if is_host:
-            await hand_over_tokens(client)
-        if grace_s < GRACE_S:
+        try:
+            if is_host:
+                await hand_over_tokens(client)
             await client.acl.rotate_token(accessor, secret, grace_s)
+        except RaftregError as error:
+            error.add_note("The old secret may still be valid: run this command again to end it.")
+            raise
     return file
 
 

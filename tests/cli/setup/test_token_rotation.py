@@ -119,6 +119,28 @@ async def test_a_second_run_finishes_a_killed_one(cluster, grants, monkeypatch):
     assert not await is_valid(cluster, lookup_secret(old))
 
 
+@pytest.mark.parametrize(("grace_s", "kept_s"), [(30, 86_400), (0, 30)])
+async def test_a_killed_run_ends_only_a_leaked_secret(cluster, grants, grace_s, kept_s):
+    def left_s():
+        former = cluster.api.machine.state.acl.tokens[accessors_of("h1")[0]].former
+        return former.until_ms / 1000 - client.clock.wall() if former else 0
+
+    async with following(cluster, grants.directory.parent / "host-token") as client:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(rotate, "_write_like", partial(write_only_new, rotate._write_like))
+            with pytest.raises(SystemExit):
+                await rotate.rotate(client, None, grace_s)
+        assert kept_s / 2 < left_s() <= kept_s
+        await rotate.rotate(client, None, grace_s)
+        assert left_s() <= grace_s
+
+
+def write_only_new(write, path, *rest):
+    if path.suffix != ".new":
+        raise SystemExit
+    write(path, *rest)
+
+
 async def test_a_rotation_that_would_lose_the_secret_is_refused(cluster, grants, monkeypatch):
     file = grants.directory.parent / "host-token"
     await grants.write(USER, ["web"])
