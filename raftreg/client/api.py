@@ -2,7 +2,6 @@
 
 from __future__ import annotations  # `inspect.signature` must not need aiohttp
 
-import itertools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
@@ -189,12 +188,12 @@ class RegistryClient(Requester):
             Forbidden: The token may not read the key at the start. Later refusals are logged.
             Conflict: The lock was not free within `wait_s`, or its key holds other data.
         """
-        from raftreg.client.leader import elected, surviving  # noqa: PLC0415  # not for commands
+        from raftreg.client.leader import Campaign, surviving  # noqa: PLC0415  # not for commands
 
-        terms = itertools.count()
+        campaign = Campaign(self, key, options)
         while True:
             with surviving(key):
-                async with elected(self, key, options, next(terms)) as lock:
+                async with campaign.elected() as lock:
                     return await work(lock)
 
     def settings[T](self, prefix: str, kind: type[T]) -> AbstractAsyncContextManager[Live[T]]:

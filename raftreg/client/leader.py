@@ -14,31 +14,51 @@ from raftreg.errors import Conflict, InvalidRequest, LockLost, RaftregError
 _log = logging.getLogger(__name__)
 
 
-@asynccontextmanager
-async def elected(
-    client: Requester, key: str, options: LockOptions | None, terms: int
-) -> AsyncIterator[Lock]:
-    """Hold a lock in a block; try to acquire it through all failures that may end.
+class Campaign:
+    """The terms of one client as the holder of a lock, each after the last one's work."""
 
-    `terms` counts the earlier blocks of the loop. Only the first fails if it may not read the key.
-    """
-    if not terms:
-        with surviving(key):
-            await KVAPI(client).get(key)
-    logged = ""
-    async with AsyncExitStack() as held:
-        for round_number in itertools.count(terms):
-            await client.pause(round_number)
-            try:
-                lock = await held.enter_async_context(Lock(client, key, options or LockOptions()))
-                break
-            except Conflict, InvalidRequest:
+    def __init__(self, client: Requester, key: str, options: LockOptions | None) -> None:
+        self._client = client
+        self._key = key
+        self._options = options or LockOptions()
+        self._terms = 0
+        self._last: Lock | None = None
+
+    @asynccontextmanager
+    async def elected(self) -> AsyncIterator[Lock]:
+        """Hold the lock in a block; try to acquire it through all failures that may end.
+
+        Only the first term fails if the client may not read the key.
+        """
+        terms, self._terms, logged = self._terms, self._terms + 1, ""
+        if not terms:
+            with surviving(self._key):
+                await KVAPI(self._client).get(self._key)
+        async with AsyncExitStack() as held:
+            for round_number in itertools.count(terms):
+                await self._client.pause(round_number)
+                try:
+                    await self._release_last()
+                    lock = Lock(self._client, self._key, self._options)
+                    self._last = await held.enter_async_context(lock)
+                    break
+                except Conflict, InvalidRequest:
+                    raise
+                except RaftregError as error:
+                    if error.message != logged:
+                        _log.warning("can't campaign for %r now: %s", self._key, error.explained)
+                    logged = error.message
+            yield lock
+
+    async def _release_last(self) -> None:
+        """Release a lock that an outage has left held, which saves its TTL and its lock delay."""
+        try:
+            if self._last:
+                await self._last._release()  # noqa: SLF001  # only `lead` knows the work has ended
+        except RaftregError as error:
+            if transient(error):
                 raise
-            except RaftregError as error:
-                if error.message != logged:
-                    _log.warning("can't campaign for %r now: %s", key, error.explained)
-                logged = error.message
-        yield lock
+        self._last = None
 
 
 @contextmanager

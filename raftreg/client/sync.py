@@ -11,7 +11,6 @@ forked processes may go on using it.
 
 import asyncio
 import functools
-import itertools
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -35,7 +34,7 @@ from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.history.api import HistoryAPI
 from raftreg.client.kv import KVAPI
-from raftreg.client.leader import elected, surviving
+from raftreg.client.leader import Campaign, surviving
 from raftreg.client.liveness import own_health
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
@@ -402,10 +401,9 @@ class RegistryClient:
 
     def lead[T](self, key: str, work: Callable[[Held], T], options: LockOptions | None = None) -> T:
         """Run `work(lock)` as the async client does. It must return soon after `lock.lost`."""
-        terms = itertools.count()
+        campaign = Campaign(self._client, key, options)
         while True:
-            term = elected(self._client, key, options, next(terms))
-            with surviving(key), self._loop.enter(term) as (lock, task):
+            with surviving(key), self._loop.enter(campaign.elected()) as (lock, task):
                 return work(Held(lock, task))
 
     @contextmanager

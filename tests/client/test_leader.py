@@ -63,6 +63,23 @@ async def test_work_is_cancelled_and_runs_again_after_a_fault(registry, client, 
     assert (stopped, first < second, registry.sessions) == ("stopped", True, set())
 
 
+async def test_a_lock_that_an_outage_left_held_is_not_waited_out(registry, client, caplog):
+    sessions = []
+
+    async def work(lock):
+        sessions.append(lock.session)
+        if len(sessions) == 1:
+            registry.fault = rigs.drops
+            await asyncio.Future()
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(client.lead("k", work, LockOptions(ttl_s=1)))
+        await eventually(lambda: "can't campaign" in caplog.text)
+        assert registry.kv["k"]["Session"] == sessions[0]  # and it never expires here
+        registry.fault = None
+        await eventually(lambda: len(set(sessions)) == 2)
+
+
 async def test_work_that_fails_by_an_outage_runs_again(registry, client):
     faults = [rigs.drops, None]
 
