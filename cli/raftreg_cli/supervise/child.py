@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import NamedTuple
 
 from raftreg_cli.supervise import die_with_parent
+from raftreg_cli.supervise.environment import program_environment
 
 #: Signals that users and service supervisors send, which are meant for the program.
 _FORWARDED = (
@@ -109,7 +110,7 @@ async def started(
     try:
         process = await asyncio.create_subprocess_exec(
             *arguments,
-            env={**os.environ, **(extra_env or {})},
+            env=program_environment(extra_env),
             preexec_fn=die_with_parent.before_exec(files_max),
         )
         child = Child(process)

@@ -12,6 +12,7 @@ from typing import IO
 import msgspec
 
 from raftreg_cli.supervise.die_with_parent import not_found
+from raftreg_cli.supervise.environment import program_environment
 
 OUTPUT_BYTES_MAX = 16 * 1024
 #: Time for which a grandchild may keep the output open after the program has ended.
@@ -78,7 +79,7 @@ async def invoke(
                     stdin=given,
                     stdout=output,
                     stderr=errors,
-                    env={**os.environ, **(extra_env or {})},
+                    env=program_environment(extra_env),
                     start_new_session=True,
                 )
             except FileNotFoundError:

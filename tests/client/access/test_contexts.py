@@ -13,6 +13,7 @@ from raftreg.client.access.remedies import token_remedy
 from raftreg.client.access.tokens import successor_of
 from raftreg.client.tls import TlsOptions
 from raftreg_cli.main import cli
+from raftreg_cli.supervise.environment import program_environment
 from tests.client.access.test_one_registry import (
     AGENT,
     ANY,
@@ -143,6 +144,17 @@ def test_later_clients_of_a_program_ignore_a_new_selection():
     assert (client_file.user_directory() / "context").read_text() == "dev\n"
     assert used(ANY) == {(SERVERS, "token")}
     assert "needs an agent" in refusal(WITH_AGENT)
+
+
+def test_the_programs_of_a_command_keep_its_context(person, staging):
+    assert program_environment(None)["RAFTREG_CONTEXT"] == "dc1"
+    (staging / "client.toml").unlink()
+    assert "RAFTREG_CONTEXT" not in program_environment(None)
+    run("context use dev")
+    assert program_environment(None)["RAFTREG_CONTEXT"] == "dev"
+    (person / "context").write_text("dc1")
+    assert program_environment(None)["RAFTREG_CONTEXT"] == "dev"
+    assert "RAFTREG_CONTEXT" not in program_environment({"CONSUL_HTTP_ADDR": AGENT})
 
 
 def test_the_directory_of_the_user_leads_a_program_to_one_context(person, monkeypatch):
