@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from raftreg.errors import InvalidRequest
 
 DURATION_MAX_S = 292.0 * 365 * 24 * 3600  #: range of Go's 64-bit nanoseconds
+YEAR_10000_MS = 253_402_300_800_000
 
 _UNIT_S = {
     "ns": 1e-9,
@@ -25,8 +26,11 @@ _TEXT_CHARS_MAX = 64
 
 
 def timestamp(time_ms: int) -> str:
-    """Format milliseconds since the Unix epoch: `2026-01-02T03:04:05.678Z` (RFC 3339)."""
-    moment = datetime.fromtimestamp(time_ms / 1000, UTC)
+    """Format milliseconds since the Unix epoch: `2026-01-02T03:04:05.678Z` (RFC 3339).
+
+    A time after the year 9999 is shown as its last second.
+    """
+    moment = datetime.fromtimestamp(min(time_ms, YEAR_10000_MS - 1000) / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

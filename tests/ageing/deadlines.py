@@ -24,7 +24,7 @@ from tests.support.waiting import eventually
 NOT_VISITED = {
     "a bound of input or of a number, a unit, or a value for never": """
         *_MAX *_MAX_S *_MIN_S *DAY_MS *._DAY_S *NEVER_* *.FOREVER_S *._NO_CONTACT_MS *._LONGEST_S
-        *._END_OF_TIME_MS *._YEAR_10000_MS *._CEIL_THRESHOLD_S *.GREATEST_S *.EXPIRY_TIMEOUT_S
+        *._END_OF_TIME_MS *.YEAR_10000_MS *._CEIL_THRESHOLD_S *.GREATEST_S *.EXPIRY_TIMEOUT_S
         *._SHORT_MS *._HOLD_LIMIT_S config.dns.max_stale_s""",
     "a date in the past, or no time": """
         *.created_ms Stamp.written_ms Header.time_ms Root.not_before *._BACKDATED

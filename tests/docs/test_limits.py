@@ -60,7 +60,7 @@ ROWS = [
     "core.config.chain.NODES_MAX core.config.chain_graph.SPLITS_MAX",
     "core.config.entry_history.FORMER_MAX BYTES_MAX",
     "core.limits.rules.SOURCES_MAX INTENTIONS_BYTES_MAX",
-    "server.config.intentions.TOKEN_NAMES_MAX",
+    "server.config.caller_tokens.TOKEN_NAMES_MAX",
     "server.history.routes.PAGE_RECORDS_MAX",
     "core.history.row_diff.VALUE_CHARS_MAX RECORD_CHARS_MAX",
     "server.history.recorder.QUERIES_MAX QUERY_S server.history.routes.BLOCKING_MAX",

@@ -25,7 +25,6 @@ from raftreg.model import ConfigEntry
 #: Characters of a path or a value, and of all differences of a record.
 VALUE_CHARS_MAX: Final = 500
 RECORD_CHARS_MAX: Final = 4000
-_YEAR_10000_MS: Final = 253_402_300_799_000  #: the end of the year 9999
 #: A record tells these fields by its name, index and time.
 _KNOWN: Final = ("accessor", "id", "create_index", "modify_index", "revision", "created_ms")
 #: The summary of a record names a new or a deleted row.
@@ -75,7 +74,7 @@ def _fields(row: object) -> dict[str, Any]:
     if isinstance(row, Invitation) and row.user and not (row.read_only or row.person.grants):
         fields["admin"] = True
     if fields.get("expires_ms"):
-        fields["expires"] = timestamp(min(fields.pop("expires_ms"), _YEAR_10000_MS))
+        fields["expires"] = timestamp(fields.pop("expires_ms"))
     return {name: value for name, value in fields.items() if name not in _KNOWN and value != {}}
 
 

@@ -1,7 +1,7 @@
 """/v1/connect/intentions: https://developer.hashicorp.com/consul/api-docs/connect/intentions."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from uuid import UUID
 
@@ -20,7 +20,6 @@ from raftreg.core.config.entries.common import Pairs
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention, split_caller
 from raftreg.core.datacenters.directory import LOCAL, directory_of
-from raftreg.core.history.origin import Actor
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
@@ -33,7 +32,6 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, sees_actors, stamp_of
 from raftreg.runtime.slices import finish, listed
-from raftreg.runtime.steps import Steps
 from raftreg.schema.bodies import Rules, convert, text_in
 from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import meta_of, name_of
@@ -46,12 +44,12 @@ from raftreg.server.access.permissions import (
     shows_intention,
     unwritten_head,
 )
+from raftreg.server.config.caller_tokens import with_tokens
 from raftreg.server.config.json import IntentionJson, intention_json
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import repeatable_id, write_head
 
 NAMES_MAX = 256  #: in one `match`
-TOKEN_NAMES_MAX = 20  #: for each source in `match`
 PREFIX = "/v1/connect/intentions"
 _TOPICS = (*reads.topics_config(SERVICE_INTENTIONS), *reads.topics_config(DATACENTERS))
 _NAMESPACED = re.compile(r"(?:(?P<partition>[^/]*)/)?(?:(?P<namespace>[^/]*)/)?(?P<name>[^/]+)\Z")
@@ -220,33 +218,10 @@ class Intentions(Endpoints):
             lists = await finish(listed(matching(table, *each) for each in asked.values()))
         rows = {name: map(intention_json, each) for name, each in zip(asked, lists, strict=True)}
         if "tokens" in params and reading.access.principal and sees_actors(reading.access):
-            added = {name: await finish(self._with_tokens(each)) for name, each in rows.items()}
+            context = self._context
+            added = {name: await finish(with_tokens(context, each)) for name, each in rows.items()}
             return reading.reply(found.index, added)
         return reading.reply(found.index, rows)
-
-    def _with_tokens(self, rows: Iterable[IntentionJson]) -> Steps[list[IntentionJson]]:
-        """Add the tokens that may get the certificate of each allowed source."""
-        found, authorizer = (yield from listed(rows)), self._context.authorizer
-        allowed = [
-            row
-            for row in found
-            if row.get("Action") != "deny" and row.get("SourcePeer", LOCAL) == LOCAL
-        ]
-        for row in allowed:
-            row["SourceTokens"] = {"Count": 0, "Names": []}
-        for accessor in list(self._context.reads.state.acl.tokens) if allowed else ():
-            token = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
-            yield
-            if token is None or not token.rights.allows_any(Resource.SERVICE, Level.WRITE):
-                continue
-            name = f"{Actor(accessor, token.description, holder=token.holder).name}, {accessor[:8]}"
-            for row in allowed:
-                source, tokens = row["SourceName"], row["SourceTokens"]
-                if source == "*" or token.rights.allows(Resource.SERVICE, source, Level.WRITE):
-                    tokens["Names"] += [name] * (tokens["Count"] < TOKEN_NAMES_MAX)
-                    tokens["Count"] += 1
-                yield
-        return found
 
     @route(
         "GET /v1/connect/intentions/check",

@@ -10,14 +10,13 @@ from raftreg.core.config.entries.common import Pairs
 from raftreg.core.config.entry_history import HIDDEN_SECRET, SECRETS, Version, body_of
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
-from raftreg.durations import timestamp
+from raftreg.durations import YEAR_10000_MS, timestamp
 from raftreg.mesh.rollout.declared import held_text, holder
 from raftreg.mesh.rollout.entries import declared_bodies
 from raftreg.model import ConfigEntry
 
 Json = dict[str, Any]
 _SHARES_MAX = 10
-_YEAR_10000_MS = 253_402_300_800_000
 #: Fields that Consul always includes in these kinds, even if empty.
 _ALWAYS = ("TransparentProxy", "MeshGateway", "Expose")
 
@@ -124,7 +123,7 @@ def version_json(version: Version) -> EntryVersionJson:
         Address=stamp.address,
         Message=stamp.message,
     )
-    if 0 < stamp.written_ms < _YEAR_10000_MS:
+    if 0 < stamp.written_ms < YEAR_10000_MS:
         out["Time"] = timestamp(stamp.written_ms)
     if version.restored is not None:
         out["RestoredFrom"] = version.restored
