@@ -16,6 +16,7 @@ from typing import Final
 
 import pytest
 
+from raftreg.client.access import client_file
 from raftreg.client.access.client_file import DIRECTORY_VARIABLE, NAME, SERVER_TOKEN
 from raftreg.client.access.defaults import ADDRESS_VARIABLES
 from raftreg.client.access.tokens import TOKEN_VARIABLES
@@ -44,10 +45,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker. With ini options, clients that an import creates find no cluster."""
+    """Declare the marker, and hide a joined cluster from the clients that an import creates.
+
+    Only a run without ini options may name a registry for them, by its address.
+    """
     config.addinivalue_line("markers", "raftreg(config, grant): options of the fixture `registry`")
     config.stash[_DEFAULTS] = {name: config.getini(f"raftreg_{name}") for name in _OPTIONS}
-    if any(config.stash[_DEFAULTS].values()):
+    places = client_file.user_directory(), client_file.host_directory()
+    has_joined = any(os.path.lexists(each / NAME) for each in places)
+    is_named = any(map(os.environ.get, ADDRESS_VARIABLES))
+    if any(config.stash[_DEFAULTS].values()) or (has_joined and not is_named):
         _hide_clusters_from_all(config)
 
 

@@ -79,12 +79,13 @@ def project(tmp_path):
             "RAFTREG_HTTP_TOKEN": "of-production",
         }
 
-        def run(tests, ini=""):
+        def run(tests, ini="", **variables):
+            env = environment | variables
             (tmp_path / "pytest.ini").write_text(f"[pytest]\nstrict = true\n{ini}")
             (tmp_path / "tests/test_it.py").write_text(f"import pytest\n{tests}")
             command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path / 'tmp'}"]
             done = subprocess.run(
-                command, cwd=tmp_path / "tests", env=environment, capture_output=True, check=False
+                command, cwd=tmp_path / "tests", env=env, capture_output=True, check=False
             )
             return (done.stdout + done.stderr).decode()
 
@@ -168,6 +169,23 @@ def test_neither(registry, registry_admin):
 """
     output = project(tests, "raftreg_config = deploy/mesh\nraftreg_grant = web jobs")
     assert "4 passed" in output, output
+
+
+def test_a_client_of_an_import_reaches_only_an_address_that_is_named(project):
+    tests = """
+from raftreg.client.access.defaults import find_target
+
+AT_IMPORT = find_target().addresses[0]
+
+def test_it():
+    assert {!r} in AT_IMPORT
+"""
+    output = project(
+        tests.format("use-the-fixture"), CONSUL_HTTP_ADDR="", RAFTREG_CONTEXT="default"
+    )
+    assert "1 passed" in output, output
+    output = project(tests.format("127.0.0.1:"), RAFTREG_CONTEXT="default")
+    assert "1 passed" in output, output
 
 
 def test_a_marker_implies_the_fixture_and_wider_fixtures_reach_nothing(project):
