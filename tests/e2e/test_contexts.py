@@ -44,7 +44,7 @@ async def test_two_clusters_of_one_name(new_cluster, laptop, home):
     for server, name in zip(new_cluster(servers=2).servers, ("prod", "staging"), strict=True):
         await set_up(server, "init")
         await run(server, "kv", "put", "where", name)
-        words.append((await run(server, "invite", "--user", "ops")).strip())
+        words.append((await run(server, "invite", "--user", "ops", "--admin")).strip())
     assert "as context dc1" in (await laptop(f"join {words[0]}")).stdout
     assert "--context NAME" in (await laptop(f"join {words[1]}", 5)).stderr
     for name in ("dev", "host", "Prod", "../a", ".a"):

@@ -155,7 +155,7 @@ async def test_locks_watches_and_calls_go_on_while_tokens_are_rotated(new_cluste
     cluster = new_cluster(servers=1, agents=2)
     (server,), (agent, laptop) = cluster.servers, cluster.agents
     await set_up(agent, "join", (await set_up(server, "init"))["invitation"])
-    word = await run(server, "invite", "--user", "ann")
+    word = await run(server, "invite", "--user", "ann", "--admin")
     await run(laptop, "join", word.split()[-1])
     host, grant = agent.directory / "host-token", agent.directory / "tokens" / USER
     person, load = laptop.directory / "token", Load()

@@ -104,7 +104,7 @@ async def set_up(cluster):
     await cluster.install(server, host, laptop)
     await cluster.run("server-1", "sudo raftreg init")
     await cluster.run("host-1", f"sudo raftreg join {INVITATION}")
-    await cluster.run("server-1", "sudo raftreg invite --user ops")
+    await cluster.run("server-1", "sudo raftreg invite --user ops --admin")
     await cluster.run("laptop", f"raftreg join {INVITATION}")
     shutil.copy(server.path("/etc/raftreg/ca.pem"), shared)
     await laptop.run("cp -r /srv/shared/example/. .")

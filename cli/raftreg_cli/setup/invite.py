@@ -1,5 +1,6 @@
 """`raftreg invite`: creates, lists and revokes invitations."""
 
+import sys
 from typing import Any, Final
 
 import click
@@ -64,7 +65,7 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
     help="The rights of a role. Repeatable.",
 )
 @click.option("--read-only", is_flag=True, help="Read everything, also all keys.")
-@click.option("--admin", is_flag=True, help="Do everything, as when no right is named.")
+@click.option("--admin", is_flag=True, help="Do everything; the default without a terminal.")
 @click.option(
     "--token-ttl",
     "token_ttl_s",
@@ -117,6 +118,11 @@ async def create(
     body = InviteBody(keys=not no_keys, addresses=addresses_in_word, **terms)
     if admin and (body.names_rights or not body.user):
         raise click.UsageError("--admin needs --user, and no other right")
+    if body.user and not (admin or body.names_rights) and sys.stdin.isatty():
+        raise click.UsageError(
+            f"name the rights of {body.user}: --owner-of SERVICE, --auditor, --role ROLE, "
+            "--read-only or --admin"
+        )
     response = await call.client.request("PUT", INVITATIONS_PATH, json=body)
     made: InvitationJson = response.json(InvitationJson)
     if call.output is Output.TABLE:

@@ -24,13 +24,14 @@ PATH = "/v1/acl/invitations"
 LOOKUPS = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
 
 
-async def run(cluster, line, secret=MANAGEMENT):
+async def run(cluster, line, secret=MANAGEMENT, stdin=asyncio.subprocess.DEVNULL):
     """Return exit code, output and errors of a command."""
     address = f"127.0.0.1:{cluster.api.server.port}"
     child = await asyncio.create_subprocess_exec(
         Path(sys.executable).with_name("raftreg"),
         *line.split(),
         env=os.environ | {"RAFTREG_HTTP_ADDR": address, "RAFTREG_HTTP_TOKEN": secret},
+        stdin=stdin,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
@@ -76,6 +77,14 @@ async def test_an_invitation_for_all_rights_says_so(cluster):
         assert "ann may do everything" in (await run(cluster, line))[2]
     for line in ("invite --admin", "invite --user ann --admin --auditor"):
         assert (await run(cluster, line))[0] == 2
+
+
+async def test_a_person_at_a_terminal_must_name_a_right(cluster):
+    keyboard, terminal = os.openpty()
+    with os.fdopen(keyboard), os.fdopen(terminal):
+        code, _, said = await run(cluster, "invite --user ann", stdin=terminal)
+        assert (code, "--owner-of" in said, await listed(cluster)) == (2, True, [])
+        assert (await run(cluster, "invite --user ann --admin", stdin=terminal))[0] == 0
 
 
 async def test_terms_that_would_give_other_rights_are_refused(cluster):
