@@ -39,18 +39,21 @@ async def settings[T](client: Requester, prefix: str, kind: type[T]) -> AsyncIte
     )
     async with aclosing(watch()) as changes:
         live = Live((await anext(changes)).value)
-    async with running([_follow(client, live, watch)]):
-        yield live
+        async with running([_follow(client, live, changes, watch)]):
+            yield live
 
 
 async def _follow[T](
-    client: Requester, live: Live[T], watch: Callable[[], AsyncGenerator[Change[T]]]
+    client: Requester,
+    live: Live[T],
+    changes: AsyncGenerator[Change[T]],
+    watch: Callable[[], AsyncGenerator[Change[T]]],
 ) -> None:
-    """Keep a value up to date for ever. Log each new cause that prevents it, and try again."""
+    """Keep a value up to date for ever. Log each new cause that ends a watch, and start another."""
     logged, failures = "", 0
     while True:
         try:
-            async with aclosing(watch()) as changes:
+            async with aclosing(changes):
                 async for change in changes:
                     live.value, logged, failures = change.value, "", 0
         except RaftregError as error:
@@ -58,6 +61,7 @@ async def _follow[T](
                 _log.warning("the settings keep their last values: %s", error.explained)
             logged, failures = error.message, failures + 1
             await client.pause(failures)
+        changes = watch()
 
 
 def _decoded[T](prefix: str, kind: type[T], response: Response) -> T:

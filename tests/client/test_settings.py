@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 from typing import Annotated
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -59,6 +60,13 @@ async def test_keys_are_converted_before_the_block_starts(client, prefix):
         assert live.value == Shop("[1]", 20, True, ["a"])
         await client.kv.delete_tree("app/shop/")
         await eventually(lambda: live.value == Shop())
+
+
+async def test_the_read_before_the_block_is_followed_by_a_blocking_query(client):
+    client.request = AsyncMock(side_effect=client.request)
+    async with client.settings("app/shop/", Shop):
+        await eventually(lambda: client.request.call_count > 1)
+    assert "index" in client.request.call_args_list[1].kwargs["params"]
 
 
 @pytest.mark.parametrize("bad", [b"many", b"-1", b"13", b"\xff"])
