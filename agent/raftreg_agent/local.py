@@ -24,7 +24,7 @@ from raftreg_agent.process import wiring as process
 from raftreg_agent.process.background_tasks import BackgroundTasks
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_agent.process.stopping import begin_stop
-from raftreg_agent.registration import requests
+from raftreg_agent.registration import drains, requests
 from raftreg_agent.registration import wiring as registration
 from raftreg_agent.registration.store import StoredRegistrations
 
@@ -66,6 +66,7 @@ class LocalAgent:
         self.chaos = chaos.setup(context, parts, host)
         self.lease = expiry.setup(context, parts, uplink, host, self.chaos)
         self.requests = requests.setup(context, parts, host, self.lease)
+        drains.setup(parts, host, self.lease, self.requests)
         self.watch, self._reload = process.setup(context, parts, self.tokens, host)
         self.coordinates = coordinates.setup(context, parts, uplink)
         self.certificates = certificates.setup(context, parts, uplink)

@@ -278,7 +278,7 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
         elif not addresses.strip(", "):
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
         name = context.command_path.partition(" ")[2]
-        is_local = name in _OF_THIS_HOST
+        is_local = name in _OF_THIS_HOST and not (name == "maint" and options["node"])
         find = functools.partial(
             find_target,
             tls=_tls(options),

@@ -59,6 +59,11 @@ def harms_of(command: click.Command) -> str | None:
     return getattr(command.callback, _DECLARED, None)
 
 
+def is_accepted() -> bool:
+    """Return whether the running command has `--yes`."""
+    return bool(click.get_current_context().meta[_ACCEPTED])
+
+
 def confirm(harm: str) -> None:
     """Return if the user accepts a harm: by `--yes`, or else by an answer on the terminal.
 
@@ -68,9 +73,9 @@ def confirm(harm: str) -> None:
     Raises:
         NotConfirmed: The answer was no, or there is no terminal.
     """
-    meta = click.get_current_context().meta
-    if meta[_ACCEPTED]:
+    if is_accepted():
         return
+    meta = click.get_current_context().meta
     where = printable(f" in context {name}") if (name := meta.get("raftreg.context")) else ""
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         raise NotConfirmed(f"{harm}\nNothing was changed{where}. To go on, add --yes.")

@@ -60,7 +60,7 @@ COMMANDS = {
     "login": "raftreg_cli.login.command:login",
     "logout": "raftreg_cli.login.command:logout",
     "lookup": "raftreg_cli.commands.lookup:lookup",
-    "maint": "raftreg_cli.commands.this_host:maint",
+    "maint": "raftreg_cli.commands.maint:maint",
     "members": "raftreg_cli.commands.hosts:members",
     "mesh": "raftreg_cli.mesh.command:mesh",
     "nodes": "raftreg_cli.commands.hosts:nodes",

@@ -1,19 +1,28 @@
 """Drains: maintenance that the leader has allowed, kept as configuration entries (ADR 74).
 
 Only the leader writes entries of the kind `DRAIN`. It is not in `KINDS`, so users can't write it.
+The agent owns the maintenance check. A drain orders its start and its end, and otherwise follows
+it:
+
+    STARTING --check is there--> ACTIVE --end is asked for--> ENDING --check is gone--> no drain
+    STARTING --agent does not follow--> ENDING            ACTIVE --check is gone--> no drain
 """
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
 from raftreg.core.changes import fold
+from raftreg.core.config.entries import DRAIN as DRAIN  # noqa: PLC0414
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.model import ConfigEntry
+from raftreg.model import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 
-DRAIN: Final = "raftreg-drain"
+DRAINS_MAX: Final = 2_000
+REASON_CHARS_MAX: Final = 500
+#: Instances for which an agent reports connections.
+COUNTED_MAX: Final = 100
 
 
 class Phase(enum.Enum):
@@ -29,6 +38,7 @@ class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     Attributes:
         services: The services that it has taken out. A host that stops leaves the catalog.
+        accessor: The token that has asked for its start or end, for the history.
     """
 
     node: str
@@ -36,24 +46,62 @@ class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     reason: str = ""
     phase: Phase = Phase.STARTING
     services: tuple[str, ...] = ()
+    accessor: str = ""
+
+    @property
+    def name(self) -> str:
+        """Name of its entry."""
+        return name_of(self.node, self.service_id)
+
+    @property
+    def check_id(self) -> str:
+        """Id of its maintenance check."""
+        return SERVICE_MAINTENANCE_PREFIX + self.service_id if self.service_id else NODE_MAINTENANCE
+
+    def following(self, *, has_check: bool, is_overdue: bool) -> Drain | None:
+        """Return the drain after a look at the catalog; None if it has ended.
+
+        Args:
+            has_check: The catalog has the maintenance check, and all changes of the agent.
+            is_overdue: The agent has had the order for long.
+        """
+        if self.phase is Phase.STARTING and (has_check or is_overdue):
+            return msgspec.structs.replace(self, phase=Phase.ACTIVE if has_check else Phase.ENDING)
+        is_over = not has_check or (self.phase is Phase.ENDING and is_overdue)
+        return None if is_over and self.phase is not Phase.STARTING else self
+
+
+class DrainOrders(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The leader's orders for an agent, in the response to a renewal of its lease.
+
+    Attributes:
+        drains: Those that start or end.
+        count: Report the open connections to instances with the next renewal.
+    """
+
+    drains: tuple[Drain, ...] = ()
+    count: bool = False
 
 
 def name_of(node: str, service_id: str = "") -> str:
-    """Return the name of the entry of a drain."""
+    """Return the name of the entry of a drain. Both names may contain slashes."""
     return f"{fold(node)}/{service_id.encode().hex()}"
 
 
-def read(row: ConfigEntry) -> Drain:
-    """Return the drain in an entry."""
-    return msgspec.convert(row.body, Drain)
-
-
-def all_drains(entries: ConfigTable) -> Iterator[Drain]:
-    """Yield the drains of the cluster."""
-    return (read(row) for row in entries.of_kind(DRAIN) if "/" in row.name)
+def drains_of(entries: ConfigTable) -> Mapping[str, Mapping[str, Drain]]:
+    """Return all drains, by the host in lower case and then by `service_id`."""
+    return entries.derived(DRAIN, _by_host)
 
 
 def host_drain(entries: ConfigTable, node: str) -> Drain | None:
     """Return the drain of a whole host; None if it has none, or its end was asked for."""
-    row = entries.get((DRAIN, name_of(node)))
-    return None if row is None or (drain := read(row)).phase is Phase.ENDING else drain
+    drain = drains_of(entries).get(fold(node), {}).get("")
+    return None if drain is None or drain.phase is Phase.ENDING else drain
+
+
+def _by_host(entries: ConfigTable, kind: str) -> dict[str, dict[str, Drain]]:
+    found: dict[str, dict[str, Drain]] = {}
+    for row in entries.of_kind(kind):
+        drain = msgspec.convert(row.body, Drain)
+        found.setdefault(fold(drain.node), {})[drain.service_id] = drain
+    return found

@@ -31,11 +31,13 @@ OLDEST: Final = 4
 NEWEST: Final = 5
 #: What a cluster lacks below each level, for a sentence to operators.
 FEATURES: Final = {
-    5: "restores that keep protections, outside services that keep their TLS",
+    5: "drains, restores that keep protections, outside services that keep their TLS",
 }
 
 #: Servers were started with settings that hold. Below it, the state may allow what they forbid.
 CLOSED_BY_DEFAULT: Final = 5
+#: Every server that may lead passes drains on to the agents.
+DRAINS: Final = 5
 #: People have own rights and recorded uses, and the policies of invited hosts end with them.
 PEOPLE: Final = 5
 #: An outside service keeps its TLS while it has instances.

@@ -87,6 +87,13 @@ def stored_settings(
         return DEFAULTS
 
 
+def healthy_min(entries: ConfigTable, service: str) -> int | None:
+    """Return the number of instances that a service needs; None if it does not say."""
+    block: Any = entries.defaults(service).get("Raftreg") or {}
+    found: int | None = (block.get("Availability") or {}).get("HealthyMin")
+    return found
+
+
 def merged(blocks: Sequence[Block | None]) -> Block:
     """Return the groups that apply, as they were written; see `service_settings`."""
     return {name: group for each in blocks for name, group in (each or {}).items()}

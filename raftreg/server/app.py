@@ -31,6 +31,7 @@ from raftreg.server.config import wiring as config
 from raftreg.server.context import Process, new_context
 from raftreg.server.coordinates import wiring as coordinates
 from raftreg.server.datacenters import wiring as datacenters
+from raftreg.server.drains import wiring as drains
 from raftreg.server.events import wiring as events
 from raftreg.server.expiry import wiring as expiry
 from raftreg.server.fastpath.router import MoreEndpoints, server_router
@@ -98,6 +99,7 @@ class RegistryServer:
         self.mesh = mesh.setup(context, parts, self.datacenters)
         config.setup(context, parts, issuer, self.mesh.reach)
         self.chaos = chaos.setup(context, parts, leases, self.mesh.records)
+        drains.setup(context, parts, self.cluster.members, self.mesh.reach, self.chaos.leader.renew)
         self.rollouts = rollout.setup(context, parts, self.mesh.records)
         # After `config`: a new cluster has its first entries and its default deny before it opens.
         self.access_reports = access.setup(context, parts, process.renew_certificates)

@@ -43,17 +43,20 @@ async def test_maintenance_without_an_agent(api: Running, browser: Browser) -> N
     await browser.shows("1 of 1 instance healthy", ".verdict")
 
 
-async def test_maintenance_on_another_host(api: Running, browser: Browser) -> None:
-    """Only its agent can start it, so the page names the command."""
-    await api.register("n1", "api", Checks=[{"CheckID": "serfHealth", "Status": "passing"}])
-    await browser.open(f"{api.url}/ui/#/services/api")
+async def test_maintenance_of_another_host_is_guarded(api: Running, browser: Browser) -> None:
+    """The second host of a service is refused."""
+    for node in ("n1", "n2"):
+        await api.register(node, "api", Checks=[{"CheckID": "serfHealth", "Status": "passing"}])
+    await api.json("PUT", "/v1/drain/n1")
+    await browser.open(f"{api.url}/ui/#/nodes/n2")
     await browser.click(".maintenance summary")
-    await browser.shows("raftreg maint --enable --service api", ".maintenance")
-    assert await browser.js("document.querySelector('.maintenance button')") is None
+    await browser.click(".maintenance button")
+    await browser.click(".maintenance .danger")
+    await browser.shows("api would have 0 healthy instances, and needs 1.", ".maintenance")
 
 
 async def test_maintenance_on_the_host_of_the_page(dev: Dev, browser: Browser) -> None:
-    """The agent that serves the page starts and ends it."""
+    """The agent starts and ends it."""
     async with aiohttp.ClientSession(f"http://{dev.http}", raise_for_status=True) as http:
         await http.put("/v1/agent/service/register", json={"Name": "paused", "ID": "paused/1"})
         await browser.open(f"http://{dev.http}/ui/#/services/paused")

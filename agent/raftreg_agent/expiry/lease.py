@@ -21,6 +21,7 @@ import structlog
 from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
+from raftreg.core.drains import DrainOrders
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import BadAnswer, RaftregError
@@ -54,6 +55,7 @@ class _Answer(msgspec.Struct, frozen=True):
 
     nodes: dict[str, Literal["ok", "sync", "unknown"]] = {}
     orders: object = None
+    drains: DrainOrders | None = None
     clones: Clones | None = msgspec.field(default=None, name="twins")
     id_taken: bool = False
 
@@ -111,6 +113,8 @@ class LeaseKeeper:
     Attributes:
         claim: Decides if this host may register.
         renewed_at_s: Monotonic time of the last renewal; None before the first.
+        on_drains: Gets the orders of drains, and the time at which their renewal was sent.
+        connections: Counts for drains, which the next renewal takes along.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of an agent
@@ -142,6 +146,8 @@ class LeaseKeeper:
         self._chaos = chaos
         self._is_in_large_fleet = is_in_large_fleet
         self.renewed_at_s: float | None = None
+        self.on_drains: Callable[[DrainOrders, float], None] = lambda _orders, _asked_s: None
+        self.connections: dict[str, int] | None = None
         self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
         self.failures_total = 0
@@ -255,6 +261,8 @@ class LeaseKeeper:
             claim["revives"] = False
         if self._chaos is not None and (report := self._chaos.report()) is not None:
             claim["chaos"] = report
+        if self.connections is not None:
+            claim["connections"], self.connections = self.connections, None
         asked_s = self._clock.monotonic()
         answer = await self._send(claim)
         result = answer.nodes[node.name]
@@ -262,6 +270,8 @@ class LeaseKeeper:
             return result
         if self._chaos is not None:
             self._chaos.take(answer.orders, asked_s)
+        if answer.drains is not None:
+            self.on_drains(answer.drains, asked_s)
         self.renewed_at_s = self._clock.monotonic()
         self.renewals_total += 1
         self.outage.ends()

@@ -47,6 +47,7 @@ class RegistrationRequests:
 
     Attributes:
         programs: The instances that belong to a `raftreg run`.
+        maintenance_s: Monotonic time of the last `set_maintenance`.
     """
 
     def __init__(self, context: Context, host: Host, lease: LeaseKeeper) -> None:
@@ -61,6 +62,7 @@ class RegistrationRequests:
         self._data_dir = context.settings.data_dir
         self._stopped = False
         self.programs = host.programs
+        self.maintenance_s = float("-inf")
 
     def stop(self) -> None:
         """Refuse all further changes with `NotProposed`."""
@@ -248,6 +250,12 @@ class RegistrationRequests:
             NotFound: There is no such instance.
             Rejected: The registry refuses the start.
         """
+        self.maintenance_s = self._clock.monotonic()
+        if key := self.mark_maintenance(service_id, enable, reason, by):
+            await (self._settle(key) if enable else self._settle())
+
+    def mark_maintenance(self, service_id: str, enable: bool, reason: str, by: RowCause) -> str:
+        """Change maintenance in memory; return the key of its check, or "" if nothing changes."""
         self._require_running()
         if service_id and service_id not in self._state.services:
             raise NotFound(f'Unknown service ID "{service_id}"')
@@ -255,18 +263,18 @@ class RegistrationRequests:
         if enable:
             if present := self._state.checks.get(check.check_id):
                 if present.definition == maintenance_check(service_id, present.definition.notes):
-                    return  # keep the first reason, as Consul does
+                    return ""  # keep the first reason, as Consul does
                 # Somebody has registered a check with this id. Its status must not stay.
                 self._registrations.remove_check(check.check_id)
             self._registrations.put_check(check, Source.API)
             self._persistence.put_check(check.check_id)
-            self._state.causes.record(check_key(check.check_id), by)
             self._state.on_status(check, Status.CRITICAL, check.notes)
-            await self._settle(check_key(check.check_id))
         elif self._registrations.remove_check(check.check_id):
-            self._state.causes.record(check_key(check.check_id), by)
             self._state.on_status(check, Status.PASSING, "ended")
-            await self._settle()
+        else:
+            return ""
+        self._state.causes.record(key := check_key(check.check_id), by)
+        return key
 
     def _require_running(self) -> None:
         """Refuse a change during a stop. Call this first: the stop stores what has changed."""

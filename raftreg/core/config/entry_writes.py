@@ -14,7 +14,13 @@ from raftreg.core.catalog.registration import nesting_refusal
 from raftreg.core.changes import Changes, Note, action_of
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import ENTRIES_MAX, KINDS, OPERATIONS_MAX, SERVICE_INTENTIONS
+from raftreg.core.config.entries import (
+    DRAIN,
+    ENTRIES_MAX,
+    KINDS,
+    OPERATIONS_MAX,
+    SERVICE_INTENTIONS,
+)
 from raftreg.core.config.entry_graph import BrokenChain, TooManySteps, replace_rows
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
@@ -196,16 +202,11 @@ def _write_all(
         return broken_chain
     for change in planned:
         row = rows[change.key]
-        if row is not None:
-            # The servers' own entries have tuples, which a snapshot turns into lists.
-            by_position = state.level < levels.SOURCES_BY_NAME or row.kind not in KINDS
-            state.config_history.written(
-                change.old, row, stamp, change.restored, packed[change.key], by_position=by_position
-            )
-        elif change.old is not None:
+        if row is None and change.old is not None:
             del table[change.key]
             state.config_deleted = index
-            state.config_history.deleted(change.old, index, stamp, change.restored)
+        if change.key[0] != DRAIN:  # its versions would displace those of users' entries
+            _keep_version(state, change, row, stamp, packed[change.key])
         kind, name = change.key
         changes.topics["config", kind] = changes.topics["config-entry", f"{kind}/{name}"] = None
         if kind in KINDS:  # the others are the servers' own
@@ -217,6 +218,20 @@ def _write_all(
         name for (kind, name), row in rows.items() if row and kind == SERVICE_INTENTIONS
     )
     return True
+
+
+def _keep_version(
+    state: State, change: Change, row: ConfigEntry | None, stamp: Stamp, packed: ConfigEntry | None
+) -> None:
+    """Record a change in the history of its entry. `row` is the new entry, `packed` the old one."""
+    if row is not None:
+        # The servers' own entries have tuples, which a snapshot turns into lists.
+        by_position = state.level < levels.SOURCES_BY_NAME or row.kind not in KINDS
+        state.config_history.written(
+            change.old, row, stamp, change.restored, packed, by_position=by_position
+        )
+    elif change.old is not None:
+        state.config_history.deleted(change.old, state.index, stamp, change.restored)
 
 
 def _refusal(state: State, rows: Mapping[Key, ConfigEntry | None]) -> Refused | None:

@@ -35,7 +35,7 @@ from raftreg.mesh.chaos.measure import ServiceCalls, why_missed
 from raftreg.mesh.chaos.orders import CALLS_OUT, HostReport
 from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.mesh.rollout.entries import stored_rollout
-from raftreg.mesh.settings_reader import read_settings
+from raftreg.mesh.settings_reader import healthy_min, read_settings
 from raftreg.model import SERF_HEALTH, ServiceInstance, Status
 
 #: Experiments of the whole cluster at a time.
@@ -207,9 +207,12 @@ def is_registered(registry: Registry, wanted: Experiment) -> bool:
 
 def spare(registry: Registry, wanted: Experiment) -> int:
     """Return the healthy instances above the required ones, without the one that is hit."""
-    healthy_min = chaos_settings(registry.config, wanted.service).healthy_min
     others = _healthy(registry, wanted.service) - {(wanted.node, wanted.instance)}
-    return len(others) - healthy_min
+    return len(others) - _required(registry.config, wanted.service)
+
+
+def _required(table: ConfigTable, service: str) -> int:
+    return max(chaos_settings(table, service).healthy_min, healthy_min(table, service) or 0)
 
 
 def closed_gates(
@@ -243,10 +246,10 @@ def closed_gates(
     yield from _too_many(registry.config, number, wanted)
     yield from running_rollout(registry, service)
     if spare(registry, wanted) < 0:
-        healthy_min = chaos_settings(registry.config, service).healthy_min
+        required = _required(registry.config, service)
         yield (
             f'{len(_healthy(registry, service))} healthy instances of "{service}"; '
-            f"{healthy_min + 1} are needed to hit one (HealthyMin {healthy_min})"
+            f"{required + 1} are needed to hit one (HealthyMin {required})"
         )
     yield from _outside_hours(cluster_agreement(registry.config), now_ms)
     if alarms := registry.kv.under(ALARMS).ends:

@@ -9,7 +9,6 @@ from raftreg.server.chaos.problems import injected_faults
 from raftreg.server.chaos.routes import ChaosExperiments
 from raftreg.server.context import Context
 from raftreg.server.expiry.leases import Leases
-from raftreg.server.expiry.renewals import RENEW
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.parts import Parts
 from raftreg.server.problems.rule import Rule, Section
@@ -29,7 +28,6 @@ def setup(context: Context, parts: Parts, leases: Leases, records: CallRecords) 
         replica, context.leadership, context.leader, machine, leases, records, clock, context.rng
     )
     dates = DateKeeper(replica, machine, clock)
-    context.leader.handle(RENEW, leader.renew)
     parts.routes(Findings(context), ChaosExperiments(context))
     parts.duty("chaos experiments", leader.run)
     parts.duty("dates", dates.run)

@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 import structlog
 
+from raftreg.core.drains import COUNTED_MAX, DrainOrders
 from raftreg.core.expiry.clones import Clones
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload.signs import OverloadSigns
@@ -47,6 +48,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         address: Address of the host; "": the registered one.
         revives: False leaves a critical node as it is: the agent has changes to send first.
         process: Random id of the agent's process.
+        connections: Open connections by the id of an instance, if a drain has asked for them.
     """
 
     name: str
@@ -57,6 +59,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     address: Annotated[str, msgspec.Meta(max_length=ADDRESS_CHARS_MAX)] = ""
     revives: bool = True
     process: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    connections: Annotated[dict[str, int], msgspec.Meta(max_length=COUNTED_MAX)] | None = None
 
 
 class Renewal(msgspec.Struct, frozen=True):
@@ -92,6 +95,7 @@ class RenewalResponse(msgspec.Struct, frozen=True):
         sessions: By id: the session exists.
         index: Registry index of the leader.
         orders: Faults that hosts must carry out now, by name of the node. Missing: none.
+        drains: Orders for the hosts with a drain, likewise.
         clones: Nodes whose lease is renewed from two addresses, by name.
         undecided: Nodes and sessions without a result, since their expiry or revival is being
             replicated. `RenewalQueue` repeats their renewals.
@@ -101,6 +105,7 @@ class RenewalResponse(msgspec.Struct, frozen=True):
     sessions: dict[str, bool] = {}
     index: int = 0
     orders: dict[str, tuple[Order, ...]] = {}
+    drains: dict[str, DrainOrders] = {}
     clones: dict[str, Clones] = msgspec.field(default={}, name="twins")
     undecided: frozenset[str] = frozenset()
 

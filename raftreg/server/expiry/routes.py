@@ -182,7 +182,7 @@ def _response(
 ) -> bytes:
     """Encode the part of a batch's result that a renewal has asked for.
 
-    `orders`, `twins` (clones) and `id_taken` are for agents.
+    `orders`, `drains`, `twins` (clones) and `id_taken` are for agents.
     """
     nodes: dict[str, str] = {}
     sessions: dict[str, bool] = {}
@@ -194,6 +194,8 @@ def _response(
         status = nodes[name] = answer.nodes.get(name, "unknown")
         if name in answer.orders:
             body.setdefault("orders", []).extend(answer.orders[name])
+        if name in answer.drains:
+            body["drains"] = answer.drains[name]
         if name in answer.clones:
             body["twins"] = answer.clones[name]
         elif status == "unknown" and _is_id_taken(state, access, claim):

@@ -26,7 +26,7 @@ class Expiry(NamedTuple):
 
 
 def setup(context: Context, parts: Parts) -> Expiry:
-    """Take renewals, and end what was not renewed. `chaos.setup` adds the handler of `RENEW`."""
+    """Take renewals, and end what was not renewed. `drains.setup` adds the handler of `RENEW`."""
     settings, replica, leadership = context.settings, context.replica, context.leadership
     leader, machine, clock = context.leader, context.machine, context.clock
     leases = Leases(

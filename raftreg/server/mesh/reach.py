@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from raftreg.core.access.rights import Level, Rights
+from raftreg.core.changes import fold
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, Key
@@ -14,12 +15,14 @@ from raftreg.core.state import State
 from raftreg.errors import RaftregError
 from raftreg.mesh.reach.cuts import Kept, Other, Reach
 from raftreg.mesh.reach.gateways import outside_warnings
+from raftreg.mesh.reach.paths import Place
 from raftreg.mesh.reach.peers import unknown_peers
 from raftreg.mesh.reach.problems import before_revision, reach_problems
 from raftreg.mesh.reach.writes import Effects, limited, write_effects
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Found
 from raftreg.runtime.slices import finish, listed
+from raftreg.runtime.steps import Steps
 from raftreg.server.access.permissions import entry_permission
 from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
@@ -51,6 +54,16 @@ class MeshReach:
     def problems(self, moment: Moment) -> Found:
         """Yield the present problems, on the leader."""
         return reach_problems(self._reach(moment.state, self._recent()), self._records.callers())
+
+    def called(self, state: State) -> Steps[dict[str, set[tuple[Place, ...]]]]:
+        """Return the targets of each route with callers, by their services in lower case."""
+        reach = self._reach(state, self._recent(), counts_failing=True)
+        found: dict[str, set[tuple[Place, ...]]] = {}
+        for upstream in (yield from reach.callers(self._records.callers())):
+            for path in reach.routing.paths(upstream):
+                found.setdefault(fold(path.places[0].service), set()).add(path.places)
+                yield
+        return found
 
     async def of_revision(self, revision: int, rights: Rights) -> list[str]:
         """Describe the calls that a past write cuts off now, and add its `owner_warnings`."""

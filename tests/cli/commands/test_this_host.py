@@ -5,6 +5,7 @@ import json
 import pytest
 from structlog.testing import capture_logs
 
+from raftreg.client import RegistryClient
 from raftreg.config import AccessSettings
 from raftreg.model import NODE_MAINTENANCE
 from tests.agent.process.test_reloading import agent
@@ -102,3 +103,45 @@ async def test_a_reload_tells_what_has_changed_or_why_not(host, tmp_path):
     assert "line 2" in ran.err
     assert "stays in force" in ran.err
     assert set(app.local.state.services) == {"web-1", "web-2"}
+
+
+async def with_second_host(found, minimum):
+    """Register `web` on a host without a running agent, and write the service's minimum."""
+    checks = [{"CheckID": "serfHealth", "Status": "passing"}]
+    body = {"Node": "n2", "Address": "10.0.0.2", "Service": {"Service": "web"}, "Checks": checks}
+    entry = {"Kind": "service-defaults", "Name": "web"}
+    entry["Raftreg"] = {"Availability": {"HealthyMin": minimum}}
+    async with RegistryClient([found.address], token=MANAGEMENT) as client:
+        await client.request("PUT", "/v1/catalog/register", json=body)
+        await client.request("PUT", "/v1/config", json=entry)
+
+
+async def test_a_needed_host_is_refused_unless_forced(host):
+    found, app, shell = host
+    await with_second_host(found, 2)
+    ran = await shell.run("maint", "--enable")
+    assert (ran.code, NODE_MAINTENANCE in app.local.state.checks) == (9, False)
+    assert "web would have 1 healthy instance, and needs 2." in ran.err
+    assert (await shell.run("maint", "--enable", "--wait", "1ms")).code == 9
+    assert (await shell.run("maint", "--enable", "--yes")).code == 0
+    assert NODE_MAINTENANCE in app.local.state.checks
+
+
+async def test_a_host_is_drained_and_brought_back_from_another_one(host):
+    found, app, shell = host
+    shell.env["RAFTREG_HTTP_ADDR"] = found.address
+    await shell.row("maint", "--enable", "--node", "N1", "--reason", "disk")
+    assert app.local.state.checks[NODE_MAINTENANCE].definition.notes == "disk"
+    assert await shell.row("maint", "--node", "n1") == [{"service_id": None, "reason": "disk"}]
+    ran = await shell.run("maint", "--disable", "--node", "n1", "--wait", "1m")
+    assert (ran.code, NODE_MAINTENANCE in app.local.state.checks) == (0, False)
+    assert (await shell.run("maint", "--enable", "--node", "n7")).code == 4
+
+
+async def test_a_refusal_names_only_what_the_token_may_read(host):
+    found, _, shell = host
+    await with_second_host(found, 2)
+    shell.env["CONSUL_HTTP_TOKEN"] = await token(found, 'node "n1" { policy = "write" }')
+    ran = await shell.run("maint", "--enable")
+    assert (ran.code, "web" in ran.err, "too few healthy instances" in ran.err) == (9, False, True)
+    assert (await shell.run("maint", "--enable", "--node", "n2")).code == 3

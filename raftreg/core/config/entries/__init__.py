@@ -25,6 +25,8 @@ SERVICE_INTENTIONS: Final = "service-intentions"
 MESH: Final = "mesh"
 #: Written only by `raftreg.core.datacenters`.
 DATACENTERS: Final = "raftreg-datacenters"
+#: Written only by the leader; see `raftreg.core.drains`. It has no former versions.
+DRAIN: Final = "raftreg-drain"
 #: Written only by `raftreg.core.migration`.
 SHARED_KEYS: Final = "raftreg-shared-keys"
 

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limits
 
+from raftreg.core.config.entries.availability import AvailabilitySettings
 from raftreg.core.config.entries.chaos import ChaosSettings, ObjectiveSettings, ScheduleSettings
 from raftreg.core.config.entries.common import Method, Name, Percent
 from raftreg.core.config.entries.mesh_settings import (
@@ -64,6 +65,7 @@ BudgetBlock = json_type(BudgetSettings, "BudgetBlock")
 LearnBlock = json_type(LearnSettings, "LearnBlock", switch=True)
 FallbackService = json_type(OtherService, "FallbackService")
 FallbackLastGood = json_type(LastGoodSettings, "FallbackLastGood")
+AvailabilityBlock = json_type(AvailabilitySettings, "AvailabilityBlock")
 ObjectiveBlock = json_type(ObjectiveSettings, "ObjectiveBlock")
 ScheduleBlock = json_type(ScheduleSettings, "ScheduleBlock")
 ChaosBlock = json_type(ChaosSettings, "ChaosBlock", Schedule=ScheduleBlock)
@@ -160,5 +162,6 @@ class Resilience(TypedDict, total=False):
 class ServiceResilience(Resilience, total=False):
     """Settings of calls to a service, with those that proxy-defaults don't have."""
 
+    Availability: AvailabilityBlock
     Objective: ObjectiveBlock
     Chaos: ChaosBlock

@@ -1,6 +1,6 @@
 // What can be done to an instance: maintenance, and its removal. An instance with an agent belongs to that agent.
 
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { Asking, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
 import { HOST_CHECK, shellWord } from "../parts.js";
@@ -12,35 +12,44 @@ const put = (target, body) => ask(target, { method: "PUT", body: JSON.stringify(
 
 export const isInMaintenance = ({ Service, Checks }) => Checks.some((check) => check.CheckID === checkIdOf(Service));
 
-/**
- * Start or end of maintenance. The page can ask only the agent that serves it, so it names the command for other hosts.
- * Without an agent, the check is written to the catalog.
- */
+/** Start or end of maintenance. The leader refuses the last instances. Without an agent, the check is written to the catalog. */
 export function Maintenance({ entry }) {
   const { Node: { Node: node }, Service: service } = entry;
   const [run, outcome] = useWrites();
-  const [ownNode, setOwnNode] = useState(null); // of the agent that serves the page; "": not known
   const lack = useLack("service", service.Service);
   const hasAgent = Boolean(hostCheckOf(entry.Checks));
   const isOn = isInMaintenance(entry);
-  const look = () => hasAgent && ownNode === null && ask("agent/self").then(({ data }) => setOwnNode(data.Config.NodeName), () => setOwnNode(""));
   const check = { Node: node, CheckID: checkIdOf(service) };
   const change = () => run("", () => {
-    if (hasAgent) return put(path`agent/service/maintenance/${service.ID}?enable=${!isOn}`);
+    if (hasAgent) return ask(path`drain/${node}?service=${service.ID}`, { method: isOn ? "DELETE" : "PUT" });
     if (isOn) return put("catalog/deregister", check);
     const Check = { ...check, Name: "Service Maintenance Mode", ServiceID: service.ID, Status: "critical" };
     return put("catalog/register", { Node: node, SkipNodeUpdate: true, Check });
   }, isOn);
-  return html`<details class="action maintenance" onToggle=${look}><summary>Maintenance</summary>
-    ${!hasAgent || ownNode === node
-      ? html`<div class="row">${isOn
-          ? html`<button disabled=${lack} onClick=${change}>End maintenance</button>`
-          : html`<${Asking} label="Start maintenance" question="${service.ID} is excluded from discovery until you end maintenance." sure="Start it" lack=${lack} run=${change} />`}
-          <${Lack} text=${lack} /></div>${outcome}`
-      : ownNode !== null && html`<p>The agent of ${node} ${isOn ? "ends" : "starts"} it. Use its web page, or run there:</p>
-          <pre class="command">raftreg maint --${isOn ? "disable" : "enable"} --service ${shellWord(service.ID)}</pre>`}
+  const command = `raftreg maint --${isOn ? "disable" : "enable"} --node ${shellWord(node)} --service ${shellWord(service.ID)}`;
+  return html`<details class="action maintenance"><summary>Maintenance</summary>
+    <${Switch} isOn=${isOn} what=${service.ID} lack=${lack} run=${change} />
+    ${hasAgent && html`<p>Equivalent command:</p><pre class="command">${command}</pre>`}${outcome}
   </details>`;
 }
+
+/** Start or end of the maintenance of a whole host, which needs an agent. */
+export function HostMaintenance({ node, checks }) {
+  const [run, outcome] = useWrites();
+  const lack = useLack("node", node);
+  const isOn = checks.some((check) => check.CheckID === "_node_maintenance");
+  const change = () => run("", () => ask(path`drain/${node}`, { method: isOn ? "DELETE" : "PUT" }), isOn);
+  return hostCheckOf(checks) && html`<details class="action maintenance"><summary>Maintenance</summary>
+    <${Switch} isOn=${isOn} what=${node} lack=${lack} run=${change} />
+    <p>Before a reboot, wait for open calls and locks:</p>
+    <pre class="command">raftreg maint --enable --node ${shellWord(node)} --wait 10m</pre>${outcome}
+  </details>`;
+}
+
+const Switch = ({ isOn, what, lack, run }) => html`<div class="row">${isOn
+    ? html`<button disabled=${lack} onClick=${run}>End maintenance</button>`
+    : html`<${Asking} label="Start maintenance" question="${what} is excluded from discovery until you end maintenance." sure="Start it" lack=${lack} run=${run} />`}
+  <${Lack} text=${lack} /></div>`;
 
 /** Removal of an instance that is gone for good. A running agent would register it again. */
 export function Gone({ entry: { Node: { Node: node }, Service: service, Checks: checks }, reload }) {

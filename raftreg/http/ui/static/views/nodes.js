@@ -6,6 +6,7 @@ import {
   CheckList, HOST_CHECK, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, lastContact, pairs, shellWord,
   useLive, worst, worstFirst,
 } from "../parts.js";
+import { HostMaintenance } from "./instance_actions.js";
 
 /** "critical": a check of the host itself fails, so none of its services can be used. */
 const statusOf = (checks) => {
@@ -77,7 +78,8 @@ export function Node({ name }) {
       ${() => node && html`
         ${pairs(node.Meta).length > 0 && html`<section><${Labels} values=${pairs(node.Meta)} /></section>`}
         ${isSilent && !REMOTE && html`<p class="note">If this host is permanently gone, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
-        <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} /></div></section>
+        <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} />
+          ${!REMOTE && html`<${HostMaintenance} node=${node.Node} checks=${ofHost} />`}</div></section>
         <section><h2>Instances</h2>
           ${services.length
             ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} total=${services.length} />`}<//>`

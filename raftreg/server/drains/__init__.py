@@ -1,0 +1,1 @@
+"""Drains: maintenance that keeps the minimum of each service, and the quorum."""

@@ -1,0 +1,199 @@
+"""Decides whether a host or an instance can be spared, and finds services that lack some. Pure.
+
+An instance is *out* while it has a drain, also before its agent has started the maintenance.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from shlex import quote
+from typing import NamedTuple
+
+import msgspec
+
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.changes import fold
+from raftreg.core.config.entries import SERVICE_DEFAULTS
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.drains import Drain, drains_of
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.mesh.reach.endpoints import Endpoints, Instances, callable_instances, checks_of
+from raftreg.mesh.reach.paths import Place
+from raftreg.mesh.settings_reader import healthy_min
+from raftreg.model import NODE_MAINTENANCE, SERVER_SERVICE, ServiceInstance, Status
+from raftreg.problems import OPERATOR, SETTLE_S, Found, Problem, Read
+from raftreg.runtime.steps import Steps
+from raftreg.server.cluster.members import Member
+from raftreg.wording import counted, listed
+
+#: By a service in lower case: the targets, with failovers, of each route that has callers.
+type Called = Mapping[str, set[tuple[Place, ...]]]
+type _Drains = Mapping[str, Mapping[str, Drain]]
+
+
+class Sentence(msgspec.Struct, frozen=True):
+    """A fact for a reader with all `reads`. Other readers get `plain`."""
+
+    text: str
+    plain: str = ""
+    reads: tuple[Read, ...] = ()
+
+
+class _Supply(NamedTuple):
+    """Healthy instances of a target: those that a drain would take out, and the others."""
+
+    taken: int
+    left: int
+
+
+def services_of(state: State, drain: Drain) -> tuple[str, ...]:
+    """Return the services of which a drain takes out an instance that is not critical."""
+    catalog = state.catalog
+    return tuple(
+        sorted(
+            {
+                mesh_service(row) or row.name
+                for row in catalog.services_of(drain.node)
+                if drain.service_id in ("", row.id)
+                and all(each.status is not Status.CRITICAL for each in catalog.health_checks(row))
+            }
+            - {SERVER_SERVICE}
+        )
+    )
+
+
+def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentence]]:
+    """Describe each service that a new drain would leave below its minimum.
+
+    Without a written minimum, that is 1 for a service with callers in the mesh. It is 1 for a
+    service with further instances, too: nobody knows its callers by DNS.
+    """
+    found = []
+    holders: dict[str, list[str]] = {}
+    for drain in (
+        each for of_host in drains_of(state.config).values() for each in of_host.values()
+    ):
+        for service in drain.services:
+            holders.setdefault(fold(service), []).append(drain.node)
+        yield
+    for service in wanted.services:
+        routes, hosts = called.get(fold(service), set()), holders.get(fold(service), [])
+        if text := (yield from _shortage(state, service, wanted, routes, hosts)):
+            reads = ("service", service), *(("node", host) for host in hosts)
+            found.append(Sentence(text, "A service would have too few healthy instances.", reads))
+    return found
+
+
+def _shortage(
+    state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], hosts: list[str]
+) -> Steps[str]:
+    """Describe the shortage of one service, of which `hosts` have drained instances; or ""."""
+    drains, rows = drains_of(state.config), state.catalog.iter_instances(service)
+    has_others = bool(hosts) or any(
+        row.node != wanted.node or wanted.service_id not in ("", row.id) for row in rows
+    )
+    written = healthy_min(state.config, service)
+    needed = int(bool(routes) or has_others) if written is None else written
+    if not needed:
+        return ""
+    more = f" In maintenance: {listed(sorted(set(hosts)))}." if hosts else ""
+    if not has_others:
+        more = " It has no other instance: add one, or set its Availability.HealthyMin to 0."
+    left = (yield from _supply(state, Instances(service), drains, wanted)).left
+    if left < needed:
+        return (
+            f"{service} would have {counted(left, 'healthy instance')}, and needs {needed}.{more}"
+        )
+    subset = yield from _emptied_subset(state, routes, drains, wanted)
+    return subset and f"The subset {subset} of {service} has callers, and no other instance.{more}"
+
+
+def _emptied_subset(
+    state: State, routes: set[tuple[Place, ...]], drains: _Drains, wanted: Drain
+) -> Steps[str]:
+    """Return a subset that has callers and no failover, and would lose its last instance."""
+    for places in sorted(routes, key=lambda each: each[0].subset):
+        if not places[0].subset:
+            continue
+        taken = left = 0
+        for place in (each for each in places if not each.datacenter):
+            supply = yield from _supply(state, place.wanted, drains, wanted)
+            taken, left = taken + supply.taken, left + supply.left
+        if taken and not left:
+            return places[0].subset
+    return ""
+
+
+def _supply(
+    state: State, target: Instances, drains: _Drains, wanted: Drain | None = None
+) -> Steps[_Supply]:
+    """Count the instances that take calls, by the rules of the proxies."""
+    catalog, taken, left = state.catalog, 0, 0
+    try:
+        endpoints = Endpoints(msgspec.structs.replace(target, panics=False))
+    except InvalidRequest:  # a filter from an old snapshot
+        return _Supply(0, 0)
+    new = {fold(wanted.node): {wanted.service_id: wanted}} if wanted else {}
+    for pair in callable_instances(catalog, target):
+        if pair and not _is_out(drains, *pair):
+            found = endpoints.endpoint(
+                catalog.nodes[pair[0].node], *pair, checks_of(catalog, *pair)
+            )
+            if found is not None and found.weight:
+                is_taken = _is_out(new, *pair)
+                taken, left = taken + is_taken, left + (not is_taken)
+        yield
+    return _Supply(taken, left)
+
+
+def _is_out(drains: _Drains, row: ServiceInstance, other: ServiceInstance | None) -> bool:
+    of_host = drains.get(fold(row.node), {})
+    return "" in of_host or row.id in of_host or (other is not None and other.id in of_host)
+
+
+def lost_quorum(state: State, wanted: Drain, servers: Sequence[Member]) -> Iterator[Sentence]:
+    """Yield a sentence if a reboot of the host would end the quorum.
+
+    A server in maintenance may stop at any time. A single server is exempt: waiting can't help.
+    """
+    voters = [each for each in servers if each.voter]
+    out = {each.name: why for each in voters if (why := why_out(state, each))}
+    is_voter = any(fold(each.name) == fold(wanted.node) and each.name not in out for each in voters)
+    left, needed = len(voters) - len(out) - 1, len(voters) // 2 + 1
+    if is_voter and not wanted.service_id and len(voters) > 1 and left < needed:
+        plain = f"A quorum needs {needed} of the {len(voters)} servers, and {left} would be left."
+        causes = "".join(f" {name} is {why}." for name, why in out.items())
+        yield Sentence(plain + causes, plain, (OPERATOR,))
+
+
+def why_out(state: State, server: Member) -> str:
+    """Return why the cluster can't count on a server; "" if it can."""
+    has_drain = "" in drains_of(state.config).get(fold(server.name), {})
+    if has_drain or state.catalog.check(server.name, NODE_MAINTENANCE):
+        return "in maintenance"
+    return "" if server.alive else "silent"
+
+
+def too_few_instances(state: State) -> Found:
+    """Yield the services below their written minimum. `no_usable_instance` covers the default."""
+    for service, needed in state.config.derived(SERVICE_DEFAULTS, _written_minimums):
+        left = (yield from _supply(state, Instances(service), {})).left
+        yield (
+            None
+            if left >= needed
+            else Problem(
+                "too_few_instances",
+                f"{service} has {counted(left, 'healthy instance')}, and needs {needed} "
+                "(Availability.HealthyMin in its service-defaults).",
+                f"`raftreg why {quote(service)}` shows the others.",
+                subject=f"service {service}",
+                reads=(("service", service), ("node", "")),
+                after_s=SETTLE_S,
+                effect_of="no_usable_instance",
+            )
+        )
+
+
+def _written_minimums(entries: ConfigTable, kind: str) -> list[tuple[str, int]]:
+    return [
+        (name, needed) for name in entries.names(kind) if (needed := healthy_min(entries, name))
+    ]
