@@ -49,7 +49,7 @@ async def test_they_end_after_maintenance_deregistration_and_a_cut(cluster, host
         upstreams = f"--upstream db0:90{n}0 --upstream db1:90{n}1"
         await caller.start(f"raftreg {kind} --service web{n} --local-port 800{n} {upstreams}")
     end_by = partial(all_end, caller, host)
-    await end_by("sudo raftreg maint --enable")
+    await end_by("sudo raftreg maint --enable --yes")
     await host.run("sudo raftreg maint --disable")
     await end_by("raftreg services deregister db0; raftreg services deregister db1")
     await host.run(register)

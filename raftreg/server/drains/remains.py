@@ -48,21 +48,17 @@ def in_use(
         connections: Open connections by the id of an instance; None if they are unknown.
         age_s: Time since the start of the maintenance.
     """
-    if age_s < SPREAD_S:
-        yield True, Sentence("Callers are learning of the maintenance.")
+    services = set(map(fold, drain.services))
     for row in state.catalog.services_of(drain.node):
-        count = None if connections is None else connections.get(row.id, 0)
-        if (
-            count == 0
-            or not row.port
-            or fold(mesh_service(row) or row.name) not in map(fold, drain.services)
-        ):
-            continue
-        if drain.service_id not in ("", row.id, row.proxy.get("DestinationServiceID")):
-            continue
         service = mesh_service(row) or row.name
-        is_early = age_s < stored_settings(state.config, service).timeouts.drain_s
-        plain = "uncounted connections" if count is None else counted(count, "open connection")
-        text = f"{row.id} has {plain} at port {row.port}."
-        sentence = Sentence(text, f"An instance has {plain}.", (("service", service),))
-        yield is_early or (is_sidecar(row) and count is not None), sentence
+        is_drained = drain.service_id in ("", row.id, row.proxy.get("DestinationServiceID"))
+        if not (is_drained and row.port and fold(service) in services):
+            continue
+        grace_s = max(stored_settings(state.config, service).timeouts.drain_s, 2 * SPREAD_S)
+        if connections is None:
+            yield age_s < grace_s, Sentence("Its agent has not counted the open connections.")
+        elif count := connections.get(row.id):
+            text = counted(count, "open connection")
+            reads = (("service", service),)
+            found = Sentence(f"{row.id} has {text}.", f"An instance has {text}.", reads)
+            yield age_s < grace_s or is_sidecar(row), found

@@ -97,8 +97,8 @@ def test_only_connections_to_a_sidecar_are_waited_for_beyond_the_grace_period():
         return [each.text.split()[0] for helps, each in found if helps]
 
     both = {"api-1": 1, "api-1-sidecar-proxy": 2}
-    assert waits({}, 1) == ["Callers"]
     assert waits({}, 5) == []
-    assert waits(both, 5) == waits(None, 5) == list(both)
+    assert waits(both, 5) == list(both)
+    assert set(waits(None, 5)) == {"Its"}
     assert waits(both, 31) == ["api-1-sidecar-proxy"]
     assert waits(None, 31) == []

@@ -55,12 +55,12 @@ def storm(world, rounds):
     rng, most, most_servers = Random(world.seed), 0, 0
     hosts = [*world.agents.values(), *world.servers.values()]
     for number in range(rounds):
-        for host in rng.sample(hosts, len(hosts)):
-            method = "PUT" if rng.random() < (0.1 if number % 2 else 0.9) else "DELETE"
+        method = "PUT" if number % 2 else "DELETE"
+        for host in rng.choices(hosts, k=3 * len(hosts)):
             # A short time limit is the crash of the asking command.
-            timeout_s = rng.choice((0.001, 0.005, 0.02, 10))
+            timeout_s = rng.choice((0.005, 0.02, 10))
             ask_and_forget(world, rng.choice(hosts), method, f"drain/{host.name}", timeout_s)
-        world.run(rng.choice((0.001, 0.004, 0.01, 0.05)))
+        world.run(rng.uniform(0, 0.05))
         if (leader := world.leader()) and rng.random() < 0.5:
             rng.choice((leader.kill, leader.lose_power, lambda it=leader: it.pause(1.5)))()
         for step in range(30):
@@ -96,7 +96,7 @@ def test_the_storm_finds_a_leader_that_decides_in_parallel(make_world, monkeypat
         self._settle = lambda _: asyncio.sleep(0)
 
     monkeypatch.setattr(keeper.DrainKeeper, "__init__", without_lock)
-    assert storm(with_api(make_world, agents=4, healthy_min=2), 6)[0] > 2
+    assert storm(with_api(make_world, agents=4, healthy_min=2), 12)[0] > 2
 
 
 def test_a_drain_that_its_agent_ignores_gives_its_place_back(make_world, monkeypatch):
