@@ -13,6 +13,7 @@ from tests.openapi.document import application
 EXCEPTIONS = {
     "* /v1/agent/mesh/*": "raftreg's own",
     "* /v1/datacenter*": "raftreg's own",
+    "* /v1/drain/*": "raftreg's own",
     "* /v1/history*": "raftreg's own",
     "PUT /v1/connect/ca/trust-domain": "raftreg's own",
     "* /v1/mesh/*": "raftreg's own",

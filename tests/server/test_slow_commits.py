@@ -106,6 +106,10 @@ async def registry(write):
     await write("PUT /v1/operator/autopilot/configuration", body={"MaxTrailingLogs": 9})
     sync = {"type": "node-sync", "node": {"name": "n2", "address": "127.0.0.1"}}
     await write("PUT /v1/internal/node-sync", body=sync)
+    lease = {"Node": "n3", "Address": "127.0.0.1", "Check": {"CheckID": "serfHealth"}}
+    await write("PUT /v1/catalog/register", body=lease)
+    await write("PUT /v1/drain/{node}", "n3")
+    await write("DELETE /v1/drain/{node}", "n3")
 
 
 async def mesh(write):

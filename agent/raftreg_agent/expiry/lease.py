@@ -115,6 +115,7 @@ class LeaseKeeper:
         renewed_at_s: Monotonic time of the last renewal; None before the first.
         on_drains: Gets the orders of drains, and the time at which their renewal was sent.
         connections: Counts for drains, which the next renewal takes along.
+        is_due: Set it for a renewal without the usual pause.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of an agent
@@ -147,6 +148,7 @@ class LeaseKeeper:
         self._is_in_large_fleet = is_in_large_fleet
         self.renewed_at_s: float | None = None
         self.on_drains: Callable[[DrainOrders, float], None] = lambda _orders, _asked_s: None
+        self.is_due = asyncio.Event()
         self.connections: dict[str, int] | None = None
         self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
@@ -196,7 +198,10 @@ class LeaseKeeper:
             pause_s = self._pace.pause_s(spent_s, failed=self.failing)
             if self._chaos is not None and self._chaos.has_orders:
                 pause_s = min(pause_s, RENEW_S_MAX)
-            await asyncio.sleep(pause_s)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await self.is_due.wait()
+            self.is_due.clear()
 
     async def _may_register(self) -> bool:
         """Return whether this host may register; see `NodeClaim.ask`."""

@@ -253,6 +253,7 @@ class RegistrationRequests:
         self.maintenance_s = self._clock.monotonic()
         if key := self.mark_maintenance(service_id, enable, reason, by):
             await (self._settle(key) if enable else self._settle())
+            self._lease.is_due.set()  # a drain follows with the next renewal
 
     def mark_maintenance(self, service_id: str, enable: bool, reason: str, by: RowCause) -> str:
         """Change maintenance in memory; return the key of its check, or "" if nothing changes."""

@@ -27,6 +27,7 @@ _SUBJECTS: Final = {
     "Network coordinates": ("coordinate",),
     "Agent administration": ("agent",),
     "Cluster administration": ("status", "problems", "operator", "snapshot", "openapi.json"),
+    "Drains": ("drain",),
     "Datacenters": ("datacenters", "datacenter"),
     "Access control": ("acl", "internal/acl"),
     "Configuration entries": ("config", "discovery-chain", "mesh/config", "mesh/rollback"),

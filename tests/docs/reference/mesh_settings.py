@@ -19,6 +19,7 @@ from typing import (
 import msgspec
 
 from raftreg.core.config.entries import resilience as blocks
+from raftreg.core.config.entries.availability import AvailabilitySettings
 from raftreg.core.config.entries.chaos import ChaosSettings, ObjectiveSettings, ScheduleSettings
 from raftreg.core.config.entries.mesh_settings import (
     Abort,
@@ -81,6 +82,7 @@ _SETTINGS: Final[Mapping[Any, tuple[type[msgspec.Struct], ...]]] = MappingProxyT
         blocks.FaultBlackhole: (Blackhole,),
         blocks.FaultBlock: (FaultRule,),
         blocks.StickyBlock: (HashPolicy,),
+        blocks.AvailabilityBlock: (AvailabilitySettings,),
         blocks.ObjectiveBlock: (ObjectiveSettings,),
         blocks.ChaosBlock: (ChaosSettings,),
         blocks.ScheduleBlock: (ScheduleSettings,),
