@@ -52,6 +52,7 @@ REFUSALS = {
     "kv delete": f"{_KEYS}.test_all_keys_are_deleted_only_with_yes",
     "kv export": f"{_KEYS}.test_an_export_loses_no_former_one",
     "kv import": "cli.kv.test_etcd_import.test_an_import_from_etcd_that_would_lack_a_key_needs_yes",
+    "maint": "cli.commands.test_this_host.test_a_needed_host_is_refused_unless_forced",
     "mesh rollback": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
     "mesh rotate-root": "cli.test_harms.test_a_script_is_refused_whatever_its_input",
     "mesh split": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",

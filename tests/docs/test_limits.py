@@ -72,6 +72,7 @@ ROWS = [
     "mesh.stats.report_pace.ROUTINE_PER_S URGENT_PER_S",
     "mesh.stats.history.SERVICES_MAX",
     "server.rollout.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
+    "core.drains.DRAINS_MAX REASON_CHARS_MAX",
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.access.bodies.LINKS_MAX",
     "schema.access.joining.GRACE_S_MAX",

@@ -54,10 +54,11 @@ def _own() -> Iterator[Call]:
     for target in ("version", "mesh/host", "mesh/proxies", "mesh/metrics"):
         yield one(f"GET /v1/agent/{target}")
     yield one("GET /v1/agent/chaos/orders?instance=local-0", token=Token.MANAGEMENT)
+    name = [request("GET /v1/agent/problems", keep=("node", "Node"))]
     back = request("DELETE /v1/drain/{node}")
-    yield everything("PUT /v1/drain/{node}?force", after=[back], at_once=1)
-    yield one("DELETE /v1/drain/{node}")
-    yield one("GET /v1/drain/{node}")
+    yield everything("PUT /v1/drain/{node}?force", before=name, after=[back], at_once=1)
+    yield one("DELETE /v1/drain/{node}", before=name)
+    yield one("GET /v1/drain/{node}", before=name)
     yield one("GET /v1/status/ready")
     yield everything("GET /v1/agent/problems")
     yield everything("GET /v1/agent/mesh/sidecars")

@@ -17,10 +17,10 @@ BEAT = {"node": "n1", "check_id": "c", "status": "passing", "output": ""}
 
 
 def test_requests_have_the_bytes_of_version_0_5() -> None:
-    """A prefix, except for renewals, and maps with these fields."""
+    """A prefix, except for renewals, and maps with these fields. 0.5 ignores `connections`."""
     renewal = Batch(nodes=(NodeRenewal("n1"),), sessions=("s",))
     sent = msgspec.msgpack.decode(RENEW.encode(renewal))
-    newer = {"chaos": None, "address": "", "revives": True, "process": ""}
+    newer = {"chaos": None, "address": "", "revives": True, "process": "", "connections": None}
     sender = {"server": "", "overload": "", "repeats": True}
     assert sent == {"nodes": [NODE | newer], "sessions": ["s"]} | sender
     assert STATUS.encode(None) == b"\xa6status"
