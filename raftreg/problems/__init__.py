@@ -38,6 +38,8 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
             at once, but raises no alarm for `SETTLE_S`.
         effect_of: Code of a problem that replaces this symptom, if its subject has that one too.
         why: The consequence, apart from `fact`. Only `raftreg doctor` sets and shows it.
+        about: Further things whose changes may explain it, written like subjects: "service web",
+            "host a1", "token ACCESSOR", "policy NAME", "auth-method NAME", "key PATH".
     """
 
     code: str
@@ -52,6 +54,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     settles: bool = False
     effect_of: str = ""
     why: str = ""
+    about: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.fact} {self.remedy}".rstrip()

@@ -12,6 +12,7 @@ PROBLEMS_PATH: Final = "/v1/problems"
 REPORT_PATH: Final = "/v1/internal/problems"
 REPORTED_MAX: Final = 20
 TEXT_CHARS_MAX: Final = 600
+ABOUT_MAX: Final = 4
 _Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)]
 
 
@@ -110,6 +111,7 @@ class Reported(msgspec.Struct, frozen=True):
     subject: _Text = ""
     warning: bool = False
     settles: bool = False
+    about: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=ABOUT_MAX)] = ()
 
 
 Report = Annotated[tuple[Reported, ...], msgspec.Meta(max_length=REPORTED_MAX)]
@@ -142,6 +144,7 @@ def report_of(problems: Iterable[Problem]) -> Report:
             _cut(each.subject),
             each.warning,
             each.settles or each.public,
+            tuple(map(_cut, each.about[:ABOUT_MAX])),
         )
         for each in problems
     )[:REPORTED_MAX]
