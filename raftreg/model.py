@@ -57,6 +57,8 @@ SIDECAR_PORT_MAX = 21_255
 SIDECAR_CHECK_PREFIX = "raftreg-proxy:"
 #: Name of that check after an orderly stop, until the agent removes the registration.
 SIDECAR_STOPPED = "Sidecar stopped"
+#: Start of the output of that check while the sidecar can't connect to its program.
+PROGRAM_AWAY = "the service takes no connections"
 
 
 class Status(enum.Enum):

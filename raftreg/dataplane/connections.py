@@ -1,9 +1,10 @@
 """Creates connections of asyncio protocols, with the mutual TLS of the mesh where it is needed."""
 
 import asyncio
+import errno
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from raftreg.client.transport.dead_peers import probing
@@ -21,6 +22,11 @@ HANDSHAKE_S: Final = 10.0
 #: Limits on a DNS name and on its labels (RFC 1035, section 2.3.4).
 _NAME_CHARS_MAX: Final = 253
 _LABEL_CHARS_MAX: Final = 63
+_OF_ERRNO: Final[Mapping[int | None, Cause]] = {
+    errno.ECONNREFUSED: Cause.REFUSED,
+    errno.EHOSTUNREACH: Cause.UNREACHABLE,
+    errno.ENETUNREACH: Cause.UNREACHABLE,
+}
 
 #: Creates the connection of an accepted socket, with TLS if there is a context.
 SocketHandler = Callable[[socket.socket, ssl.SSLContext | None], Awaitable[None]]
@@ -150,6 +156,21 @@ def cause_of(error: BaseException | None) -> Cause | None:
             return Cause.TLS
         error = error.__cause__
     return None
+
+
+def connect_cause(error: BaseException, *, is_cut: bool = False) -> Cause | None:
+    """Return the cause of a failure to connect; None if the error does not show it.
+
+    Args:
+        error: The error.
+        is_cut: The time limit of the call left less than the connect timeout. The end of that time
+            says nothing about the network, so it is a timeout of the call.
+    """
+    if isinstance(error, TimeoutError):
+        return Cause.TIMEOUT if is_cut else cause_of(error) or Cause.UNANSWERED
+    if isinstance(error.__cause__ or error, socket.gaierror):
+        return Cause.UNRESOLVED
+    return cause_of(error) or _OF_ERRNO.get(getattr(error, "errno", None))
 
 
 async def _connect(protocol: asyncio.Protocol, instance: Instance) -> None:

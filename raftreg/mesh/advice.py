@@ -94,10 +94,7 @@ def _services(refusal: Refusal) -> str:
 
 
 _FAILURES: Final[Mapping[str, str]] = {
-    Failure.CONNECT.value: (
-        "no connection could be made; does the service listen where it is registered, and does the "
-        "firewall of its host allow that port?"
-    ),
+    Failure.CONNECT.value: "no connection could be made",
     Failure.RESET.value: "the connection broke before the answer came",
     Failure.TIMEOUT.value: "the time limit of a try was over",
     Failure.REFUSED_STREAM.value: "the service refused the request before it began with it",

@@ -79,7 +79,11 @@ class Cause(enum.Enum):
     """Causes of failed attempts and refused calls, for the list of problems."""
 
     STATUS = "status"  #: a 5xx response of the program
-    CONNECT = "connect"
+    CONNECT = "connect"  #: no connection, and no more is known
+    REFUSED = "refused"
+    UNANSWERED = "unanswered"  #: no answer within the connect timeout
+    UNREACHABLE = "unreachable"  #: the network reports that it has no route
+    UNRESOLVED = "unresolved"  #: the host name has no address
     NOT_LISTENING = "not-listening"  #: the called sidecar can't connect to its program
     TLS = "tls"
     STALLED = "stalled"  #: TCP connects, but the TLS handshake does not end

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import socket
 import ssl
 from random import Random
@@ -66,6 +67,23 @@ async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
     assert connections.cause_of(caught.value) is Cause.STALLED
 
 
+@pytest.mark.parametrize(
+    ("error", "is_cut", "cause"),
+    [
+        (OSError(errno.ECONNREFUSED, ""), True, Cause.REFUSED),
+        (OSError(errno.EHOSTUNREACH, ""), False, Cause.UNREACHABLE),
+        (socket.gaierror(socket.EAI_NONAME, ""), False, Cause.UNRESOLVED),
+        (TimeoutError(), False, Cause.UNANSWERED),
+        (TimeoutError(), True, Cause.TIMEOUT),
+        (connections.HandshakeStalled(), False, Cause.STALLED),
+        (connections.HandshakeStalled(), True, Cause.TIMEOUT),
+        (OSError(errno.EMFILE, ""), False, None),
+    ],
+)
+def test_a_failure_to_connect_has_the_cause_that_was_seen(error, is_cut, cause):
+    assert connections.connect_cause(error, is_cut=is_cut) is cause
+
+
 @pytest.mark.usefixtures("_hurried")
 async def test_the_cause_of_failing_calls_reaches_the_leader():
     async with environment() as env, stream_server(not_http) as other:
@@ -80,9 +98,9 @@ async def test_the_cause_of_failing_calls_reaches_the_leader():
         await env.register("native", Instance("native", other), Connect={"Native": True})
         wanted = {
             "buggy": "status 5xx",
-            "walled": f"can't connect to 127.0.0.1:{closed} on n1",
-            "db": f"can't connect to 127.0.0.1:{closed} on n1",
-            "redis": "protocol is wrong",
+            "walled": f"refused at 127.0.0.1:{closed}, the port of walled on n1",
+            "db": f"refused at 127.0.0.1:{closed}, the port of db on n1",
+            "redis": "get another protocol",
             "native": "TLS handshake",
             "tested": "fault is injected",
         }
@@ -90,7 +108,7 @@ async def test_the_cause_of_failing_calls_reaches_the_leader():
         web.ports = {name: free_port() for name in wanted}
         await web.start()
         error = (await web.call("walled")).body
-        assert "firewall" in error
+        assert "no connection could be made" in error
         assert f"127.0.0.1:{closed}" in error
 
         async def all_are_named():

@@ -22,7 +22,7 @@ from raftreg.dataplane.client.connection_pools import (
 )
 from raftreg.dataplane.client.context import inherited
 from raftreg.dataplane.client.response import too_large
-from raftreg.dataplane.connections import cause_of
+from raftreg.dataplane.connections import cause_of, connect_cause
 from raftreg.errors import InvalidRequest, NotInMesh, RaftregError, TooLarge
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.deadline import deadline_headers
@@ -228,6 +228,9 @@ class Request:
         self.last_error = f"{step.instance.address}:{step.instance.port}: {text}"
         is_garbled = isinstance(error, aiohttp.ClientResponseError)
         cause = Cause.PROTOCOL if is_garbled else cause_of(error)
+        if failure is Failure.CONNECT:
+            is_cut = connect_timeout_s(step) < step.target.connect_timeout_s
+            cause = connect_cause(error, is_cut=is_cut)
         return Outcome(failure=failure, cause=cause, duration_s=self.now_s() - began_s)
 
     async def _send_within_limits(self, step: Send, now_s: float) -> int:

@@ -7,7 +7,7 @@ from typing import Final
 from raftreg.caches import Memo
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.connections import cause_of, connect
+from raftreg.dataplane.connections import connect, connect_cause
 from raftreg.dataplane.engine import SWEEP_S
 from raftreg.dataplane.failure_log import FailureLog
 from raftreg.dataplane.http.limits import Limits
@@ -144,9 +144,9 @@ class Pools:
         try:
             await connect(connection, instance, target, self._identity, target.connect_timeout_s)
         except TimeoutError as error:
-            return None, "connecting took too long", cause_of(error)
+            return None, "connecting took too long", connect_cause(error)
         except (OSError, RaftregError, ValueError) as error:  # ValueError: an invalid host name
-            return None, _explained(error, self._identity), cause_of(error)
+            return None, _explained(error, self._identity), connect_cause(error)
         pool.opened += 1
         if connection.transport is None:
             return (

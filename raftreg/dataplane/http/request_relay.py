@@ -244,7 +244,7 @@ class RequestRelay:
             else:
                 self.resume()
         elif self._phase is _CONNECTING:
-            self._fail_connecting("connecting took too long")
+            self._fail_connecting("connecting took too long", Cause.TIMEOUT)
         elif self._phase is _SENT:
             if self._is_uploading() and not self._upload_paused:
                 self.upload_failed(TooSlow("the body did not arrive in time"))

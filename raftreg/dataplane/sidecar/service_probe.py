@@ -13,6 +13,7 @@ from raftreg.config import join_host_port
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sockets import system_error
 from raftreg.mesh.types import Failure
+from raftreg.model import PROGRAM_AWAY
 from raftreg.runtime import resolver
 
 INTERVAL_S: Final = 0.5
@@ -97,7 +98,8 @@ async def _probe(place: Place) -> str:
     except TimeoutError:
         return ""
     except OSError as error:
-        where = join_host_port(*place)
-        return f"the service takes no connections at {where}: {system_error(error)}"
+        is_closed = isinstance(error, ConnectionRefusedError)
+        seen = f"port {place[1]} is closed" if is_closed else system_error(error)
+        return f"{PROGRAM_AWAY} at {join_host_port(*place)}: {seen}"
     writer.close()
     return ""

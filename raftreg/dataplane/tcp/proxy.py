@@ -13,7 +13,7 @@ import msgspec
 
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.connections import SocketHandler, cause_of, connect, protocol_handler
+from raftreg.dataplane.connections import SocketHandler, connect, connect_cause, protocol_handler
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.failure_log import FailureLog, LogLimit
 from raftreg.dataplane.log import get_logger
@@ -285,7 +285,8 @@ class TcpProxy:
             )
             connection.server = server
         except (OSError, RaftregError, ValueError) as error:
-            failure, cause = Failure.CONNECT, cause_of(error)
+            is_cut = step.timeout_s < step.target.connect_timeout_s
+            failure, cause = Failure.CONNECT, connect_cause(error, is_cut=is_cut)
             is_late = isinstance(error, TimeoutError)
             why = "connecting took too long" if is_late else self._identity.explain(error)
             address = join_host_port(step.instance.address, step.instance.port)

@@ -1,114 +1,68 @@
-"""The problem of a service whose calls fail, with the cause that counts and entries show. Pure."""
+"""The problem of a service whose calls fail, with the hop at which callers saw that. Pure."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from shlex import quote
 from typing import Final
 
+import msgspec
+
 from raftreg.config import join_host_port
+from raftreg.core.catalog import sidecars
+from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService
-from raftreg.core.config.entries.mesh_settings import Bandwidth
-from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.entries.mesh_settings import Bandwidth, TimeoutSettings
+from raftreg.core.config.entry_table import GLOBAL, ConfigTable
 from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.core.state import State
 from raftreg.mesh.chaos.gates import unfinished
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.failing_calls import Failing
 from raftreg.mesh.types import Cause
-from raftreg.model import ServiceInstance, Status
+from raftreg.model import SIDECAR_CHECK_PREFIX, Check, ServiceInstance, Status
 from raftreg.problems import Found, Problem
+from raftreg.schema.catalog.proxies import sidecar_id
+from raftreg.server.catalog.problems import short_output
 from raftreg.wording import duration_text, listed
 
 #: Failing services that are listed.
 SERVICES_MAX: Final = 100
+_LIMITS_MAX: Final = 4
 
-_TOP: Final = "`raftreg mesh top --once --service {name}` shows the calls."
-#: Fact and remedy. `at` names an instance, `entry` is the command that shows the setting.
-_TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
-    None: ("They get status 5xx or no response.", f"Read the program's log. {_TOP}"),
-    Cause.STATUS: (
-        "The program itself responds with status 5xx.",
-        f"Read the log of the program that is called at {{at}}. {_TOP}",
-    ),
-    Cause.CONNECT: (
-        "Callers can't connect to {at}, although no check of it fails: a firewall blocks the port, "
-        "nothing listens there, or the address or a route is wrong.",
-        f"Open the port in that host's firewall, or let the program listen there. {_TOP}",
-    ),
-    Cause.NOT_LISTENING: (
-        "The program does not listen behind the sidecar of {at}, or does not speak HTTP.",
-        "Start it, or correct its port: `raftreg services show {name}` shows the registered one.",
-    ),
-    Cause.TLS: (
-        "The TLS handshake with {at} fails: a certificate is missing or refused, or another "
-        "program has the port.",
-        "Run `raftreg doctor` on the calling and the called host, and compare their clocks.",
-    ),
-    Cause.STALLED: (
-        "Callers connect to {at}, but the TLS handshake stalls: the network drops large packets "
-        "(MTU), or the sidecar hangs.",
-        "Compare the MTU along the path, as with `tracepath`, and check the load of that sidecar.",
-    ),
-    Cause.PROTOCOL: (
-        "Its protocol is wrong: {at} is called by HTTP, and responds with something else.",
-        'Correct its port, or set "Protocol": "tcp" in its service-defaults.',
-    ),
-    Cause.RESET: (
-        "Connections to {at} are closed without a response.",
-        f"Read the program's log: it crashes, or expects another protocol, such as TLS. {_TOP}",
-    ),
-    Cause.TIMEOUT: (
-        "They time out{timeout}.",
-        "Find out why {at} is slow, or raise the timeout{entry}.",
-    ),
-    Cause.ABANDONED: (
-        "Callers time out before {at} responds.",
-        f"See whether the program hangs, or a firewall drops the packets. {_TOP}",
-    ),
-    Cause.NO_INSTANCE: ("Callers find no healthy instance.", "Run `raftreg why {name}`."),
-    Cause.BREAKER: ("Its circuit breaker is open.", "`raftreg mesh breakers` shows where."),
-    Cause.BULKHEAD: (
-        "Its bulkhead is full: too many calls are open at a time.",
-        "Find out why it is slow, or raise the limits of Bulkhead{entry}.",
-    ),
-    Cause.RATE_LIMIT: ("They exceed its rate limit.", "Call it less, or raise RateLimit{entry}."),
-    Cause.DENIED: ("An intention denies them.", "`raftreg intention list` shows the intentions."),
-    Cause.FAULT: ("A fault is injected for a test.", "Remove it from Faults{entry}."),
+#: The observation of the callers. `program` names an instance, `port` the place that they dial.
+_SEEN: Final[Mapping[Cause | None, str]] = {
+    None: "They get status 5xx or no response from {program}.",
+    Cause.STATUS: "The program of {program} responds with status 5xx.",
+    Cause.CONNECT: "Callers can't connect to {port}.",
+    Cause.REFUSED: "Connections are refused at {port}.",
+    Cause.UNANSWERED: "Connections get no answer from {port}.",
+    Cause.UNREACHABLE: "The network reports no route to {port}.",
+    Cause.UNRESOLVED: "Callers can't resolve the name in {port}.",
+    Cause.NOT_LISTENING: "The sidecar of {program} gets no usable connection to its program.",
+    Cause.TLS: "The TLS handshake fails at {port}.",
+    Cause.STALLED: "Callers connect, but the TLS handshake does not end at {port}.",
+    Cause.PROTOCOL: "Callers send HTTP, and get another protocol from {program}.",
+    Cause.RESET: "Connections to {program} are closed without a response.",
+    Cause.TIMEOUT: "They time out at {program}.",
+    Cause.ABANDONED: "Callers give up before {program} responds.",
+    Cause.NO_INSTANCE: "Callers find no healthy instance.",
+    Cause.BREAKER: "Its circuit breaker is open.",
+    Cause.BULKHEAD: "Its bulkhead is full: too many calls are open at a time.",
+    Cause.RATE_LIMIT: "They exceed its rate limit.",
+    Cause.DENIED: "An intention denies them.",
+    Cause.FAULT: "A fault is injected for a test.",
 }
-#: Replace those for an outside service, which has no sidecar, and no log that users could read.
-_OF_OUTSIDE: Final[Mapping[Cause | None, tuple[str, str]]] = {
-    None: ("They get status 5xx or no response.", f"Ask its provider. {_TOP}"),
-    Cause.STATUS: ("The outside service responds with status 5xx.", f"Ask its provider. {_TOP}"),
-    Cause.CONNECT: (
-        "Callers can't connect to {at}: it is down, their hosts can't resolve its name, or a "
-        "firewall blocks them.",
-        "Try that address from a caller's host. `raftreg why {name}` shows the URL and its check.",
-    ),
-    Cause.PROTOCOL: (
-        "Callers send HTTP to {at}, which responds with something else.",
-        "Correct the scheme or port: `raftreg external add {name} URL`.",
-    ),
-    Cause.RESET: (
-        "Connections to {at} are closed without a response.",
-        "If it expects TLS, add it again with an https URL. Otherwise ask its provider.",
-    ),
+#: The next step, unless it is `raftreg why`, or the entry of a limit.
+_NEXT: Final[Mapping[Cause | None, str]] = {
+    Cause.STATUS: "`raftreg mesh top --once --service {name}` shows the calls.",
+    Cause.PROTOCOL: "Run `raftreg why {name}`. A service that does not speak HTTP needs "
+    '"Protocol": "tcp" in its service-defaults.',
+    Cause.BREAKER: "`raftreg mesh breakers` shows where.",
+    Cause.DENIED: "`raftreg intention list` shows the intentions.",
 }
-_OF_OUTSIDE_TLS: Final[Mapping[Cause | None, tuple[str, str]]] = {
-    Cause.TLS: (
-        "The TLS handshake with {at} fails, so no request is sent: a file is missing on a caller's "
-        "host, the certificate is not trusted or has another name, or that port has no TLS.",
-        "Check that {trusted} on each caller's host has the CA, and that the certificate is valid "
-        "for {sni}. `raftreg external add {name} URL --trust FILE` changes both. "
-        "`raftreg proxy` logs the cause as `connection_failed`.",
-    ),
-    Cause.STALLED: (
-        "Callers connect to {at}, but the TLS handshake stalls: that port has no TLS, or the "
-        "network drops large packets (MTU).",
-        "Try its URL from a caller's host: `raftreg why {name}` shows it.",
-    ),
-    Cause.RESET: ("Connections to {at} are closed without a response.", "Ask its provider."),
-}
+_UNCONNECTED: Final = (Cause.CONNECT, Cause.REFUSED, Cause.UNANSWERED, Cause.UNREACHABLE)
 #: Problems of the state that explain a cause. Proxies may report none for lack of an instance.
 _EFFECT_OF: Final[Mapping[Cause | None, str]] = {
     None: "no_usable_instance",
@@ -122,6 +76,8 @@ _GROUPS: Final[Mapping[Cause | None, str]] = {
     Cause.RATE_LIMIT: "RateLimit",
     Cause.FAULT: "Faults",
 }
+#: Fields of `Timeouts` that do not limit the wait for a response.
+_NOT_HIT: Final = ("Idle", "Drain", "HeedCaller")
 
 
 def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Found:
@@ -180,21 +136,21 @@ def _problem(
     service = first.scope.service
     cause = _cause(first, state.config, wall_s)
     row = _healthy(state, first.instance) if first.instance else _only_instance(state, service)
-    fact, remedy = _texts(cause, linked)
+    fact = _seen(cause, row, state, linked)
+    remedy = _NEXT.get(cause, "Run `raftreg why {name}`.").format(name=quote(service))
     reads = {("service", name) for each in scopes for name in (service, each.caller)}
     reads |= {("node", each.host or each.instance.partition("/")[0]) for each in scopes}
     reads |= {("service", EXTERNAL)} if linked else set()
-    at = "an instance"
-    if row is not None and "{at}" in fact + remedy:
-        address = row.address or state.catalog.nodes[row.node].address
-        at = join_host_port(address, row.port) + ("" if linked else f" on {row.node}")
-        reads.add(("node", row.node))
-    timeout, entry = _setting(cause, state.config, service)
-    words = {"name": quote(service), "at": at, "timeout": timeout, "entry": entry}
-    if linked is not None:
-        words["sni"] = quote(linked.get("SNI", ""))
-        words["trusted"] = quote(path) if (path := linked.get("CAFile")) else "the system's store"
-    fact, remedy = fact.format_map(words), remedy.format_map(words)
+    reads |= {("node", row.node)} if row and "{" in _SEEN[cause] else set()
+    if row and cause in _UNCONNECTED and (check := _bypassed(state, row)):
+        fact = f"The sidecar of {row.id} on {row.node} reports: {short_output(check.output)}. "
+        fact += "Callers bypass it, and get no connection to the program."
+        reads.add(("service", check.service_name))
+    elif limits := list(_limits(cause, state.config, service)):
+        fact += f" Set: {'; '.join(text for text, _ in limits)}."
+        remedy = f"`raftreg config read {limits[0][1]}` shows the entry. {remedy}"
+    elif cause is Cause.TIMEOUT:
+        fact += f" Its timeout is {duration_text(TimeoutSettings().request_s)}."
     if experiment is not None:
         fact = f"Chaos experiment {experiment} injects a fault."
         remedy = f"Wait for its end, or run `raftreg chaos stop {quote(experiment)}`."
@@ -202,6 +158,8 @@ def _problem(
         fact += " So its circuit breaker is open."
     if first.is_avoided:
         fact += " Callers have ejected it, and will try it again."
+    about = {f"host {name}" for kind, name in reads if kind == "node" and name}
+    about |= {f"service {each.caller}" for each in scopes if each.caller}
     return Problem(
         "calls_failing",
         f"Most calls {_which(failing)} fail. {fact}",
@@ -210,14 +168,36 @@ def _problem(
         subject=f"service {service}",
         reads=tuple(sorted(each for each in reads if each[1])),
         effect_of=_EFFECT_OF.get(cause, ""),
+        about=tuple(sorted(about - {f"service {service}"})),
     )
 
 
-def _texts(cause: Cause | None, linked: LinkedService | None) -> tuple[str, str]:
-    """Return fact and remedy. `linked` is the entry of an outside service."""
-    if linked is None:
-        return _TEXTS[cause]
-    return {**_TEXTS, **_OF_OUTSIDE, **(_OF_OUTSIDE_TLS if wants_tls(linked) else {})}[cause]
+def _seen(
+    cause: Cause | None, row: ServiceInstance | None, state: State, linked: LinkedService | None
+) -> str:
+    """Describe a cause at the row that callers dial. `linked` lists an outside service."""
+    program = port = "an instance"
+    if row is not None:
+        address = join_host_port(row.address or state.catalog.nodes[row.node].address, row.port)
+        own, own_port, whose = row, row.port, "port"
+        if sidecars.is_sidecar(row):
+            own = next(iter(sidecars.represented(state.catalog, row, mesh_service(row), ())), row)
+            own_port, whose = row.proxy.get("LocalServicePort") or own.port, "sidecar"
+        program = f"{own.id} on {row.node} (port {own_port})"
+        port = f"{address}, the {whose} of {own.id} on {row.node}"
+        if linked is not None:
+            program = port = f"the outside service at {address}"
+    fact = _SEEN[cause].format(program=program, port=port)
+    if cause is Cause.TLS and linked is not None and wants_tls(linked):
+        trusted = linked.get("CAFile") or "the system's roots"
+        fact += f" Callers verify the name {linked.get('SNI')} against {trusted}."
+    return fact
+
+
+def _bypassed(state: State, row: ServiceInstance) -> Check | None:
+    """Return the failing check of an instance's sidecar, because of which callers dial the row."""
+    check = state.catalog.check(row.node, SIDECAR_CHECK_PREFIX + sidecar_id(row.id))
+    return check if check and check.status is Status.CRITICAL and check.output else None
 
 
 def _which(failing: Sequence[Failing]) -> str:
@@ -245,27 +225,30 @@ def _cause(failing: Failing, entries: ConfigTable, wall_s: float) -> Cause | Non
     return Cause.FAULT if is_injected else failing.cause
 
 
-def _setting(cause: Cause | None, entries: ConfigTable, service: str) -> tuple[str, str]:
-    """Return the words for the timeout of a service, and for the entry behind a cause."""
-    group, name = _GROUPS.get(cause), quote(service)
-    entry = " in its service-defaults"
-    if group in (entries.defaults(service).get("Raftreg") or ()):
-        entry = f": see `raftreg config read service-defaults {name}`"
-    elif group in (entries.proxy_defaults().get("Raftreg") or ()):
-        entry = ": see `raftreg config read proxy-defaults global`"
-    if cause is not Cause.TIMEOUT:
-        return "", entry
+def _limits(cause: Cause | None, entries: ConfigTable, service: str) -> Iterator[tuple[str, str]]:
+    """Yield the written limits of the kind that was hit: field with value, and kind with name."""
+    group, defaults = _GROUPS.get(cause, ""), entries.defaults(service)
+    own = (defaults.get("Raftreg") or {}).get(group)
     routes = (entries.of_service("service-router", service) or {}).get("Routes") or ()
-    for kind, field, part in (
-        *(("service-router", "RequestTimeout", each.get("Destination")) for each in routes),
-        ("service-resolver", "RequestTimeout", entries.resolver(service)),
-        ("service-defaults", "LocalRequestTimeoutMs", entries.defaults(service)),
-    ):
-        if value := (part or {}).get(field):
-            return f": its {kind} has {field} {value}", f": see `raftreg config read {kind} {name}`"
-    limits = stored_settings(entries, service).timeouts
-    limit_s = min(filter(None, (limits.request_s, limits.per_try_s)), default=0.0)
-    return (f": its timeout is {duration_text(limit_s)}" if limit_s else ""), entry
+    written: list[tuple[str, str, object]] = []
+    if cause is Cause.TIMEOUT:
+        targets = [("service-router", each.get("Destination") or {}) for each in routes]
+        for kind, part in (*targets, ("service-resolver", entries.resolver(service) or {})):
+            written.append((kind, "RequestTimeout", part.get("RequestTimeout")))
+        field = "LocalRequestTimeoutMs"
+        written.append(("service-defaults", field, defaults.get(field)))
+    elif cause in (Cause.UNANSWERED, Cause.STALLED):
+        value = (entries.resolver(service) or {}).get("ConnectTimeout")
+        written.append(("service-resolver", "ConnectTimeout", value))
+    kind = "proxy-defaults" if own is None else "service-defaults"
+    block = (entries.proxy_defaults().get("Raftreg") or {}).get(group) if own is None else own
+    fields = block.items() if isinstance(block, Mapping) else ()
+    written += [(kind, f"{group}.{key}", value) for key, value in fields if key not in _NOT_HIT]
+    written += [(kind, group, block)] if isinstance(block, list | tuple) else []
+    for kind, field, value in islice((each for each in written if each[2]), _LIMITS_MAX):
+        text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        name = GLOBAL if kind == "proxy-defaults" else quote(service)
+        yield f"{field} {short_output(text)} in {kind}", f"{kind} {name}"
 
 
 def _healthy(state: State, key: str) -> ServiceInstance | None:

@@ -1,5 +1,6 @@
 """Calls that keep failing are listed with their cause; short or rare failures are not."""
 
+import re
 from random import Random
 
 import pytest
@@ -76,8 +77,10 @@ class Fleet:
     [
         (ERROR, "responds with status 5xx"),
         (REFUSED, "can't connect to 10.0.0."),
-        (LATE, "its timeout is 15s"),
-        (None, "a firewall drops"),
+        (LATE, "Its timeout is 15s"),
+        (None, "Callers give up before api on n"),
+        (replace(REFUSED, cause=Cause.REFUSED), "are refused at 10.0.0."),
+        (replace(REFUSED, cause=Cause.UNANSWERED), "get no answer from 10.0.0."),
         (Outcome(failure=Failure.RESET), "closed without a response"),
         (replace(REFUSED, cause=Cause.TLS), "TLS handshake"),
         (Outcome(status=429, blocked=Reason.RATE_LIMIT), "rate limit"),
@@ -138,7 +141,8 @@ def test_an_unreachable_instance_is_named_although_retries_hide_it():
     fleet = Fleet()
     (problem,) = fleet.run(40, lambda _, key: REFUSED if key == "n2/api" else OK, 20)
     assert "an instance of api on n2 fail. Callers can't connect to 10.0.0.2:80" in problem.fact
-    assert ("firewall" in problem.remedy, problem.warning) == (True, False)
+    assert (problem.remedy, problem.warning) == ("Run `raftreg why api`.", False)
+    assert problem.about == ("host n2",)
     assert problem.reads == (("node", "n2"), ("service", "api"))
     assert [each.warning for each in fleet.run(30, lambda *_: OK, 20)] == [True]
     assert fleet.run(40, lambda *_: OK, 20) == []
@@ -162,7 +166,7 @@ def test_restarts_bad_requests_and_rare_errors_are_no_problem(calls):
     [
         ("service-resolver", {"RequestTimeout": "5ms"}, "RequestTimeout 5ms"),
         ("service-router", {"Routes": [{"Destination": {"RequestTimeout": "7ms"}}]}, "7ms"),
-        ("service-defaults", {"Raftreg": {"Timeouts": {"Request": "9ms"}}}, "timeout is 9ms"),
+        ("service-defaults", {"Raftreg": {"Timeouts": {"Request": "9ms"}}}, "Timeouts.Request 9ms"),
     ],
 )
 def test_a_configured_timeout_is_named(kind, body, words):
@@ -171,6 +175,20 @@ def test_a_configured_timeout_is_named(kind, body, words):
     (problem,) = fleet.run(22, lambda *_: LATE)
     assert words in problem.fact
     assert f"`raftreg config read {kind} api`" in problem.remedy
+
+
+@pytest.mark.parametrize("cause", Cause)
+def test_each_cause_has_a_text_without_a_guess(cause):
+    (problem,) = Fleet().run(24, lambda *_: replace(REFUSED, cause=cause))
+    assert not re.search(r"firewall|probably|, or |\{", str(problem))
+
+
+def test_the_rate_limit_that_was_hit_is_named():
+    fleet, body = Fleet(), {"Raftreg": {"RateLimit": {"Rate": {"PerSecond": 5}}}}
+    fleet.state.config = ConfigTable([ConfigEntry(kind="proxy-defaults", name="global", body=body)])
+    (problem,) = fleet.run(24, lambda *_: Outcome(status=429, blocked=Reason.RATE_LIMIT))
+    assert 'RateLimit.Rate {"PerSecond":5} in proxy-defaults' in problem.fact
+    assert "`raftreg config read proxy-defaults global`" in problem.remedy
 
 
 def test_made_up_names_use_bounded_memory(monkeypatch):
@@ -194,6 +212,6 @@ def test_a_failing_handshake_with_an_outside_service_does_not_blame_the_mesh():
     key = "terminating-gateway", "external"
     fleet.state.config[key] = ConfigEntry(kind=key[0], name=key[1], body=body)
     (found,) = fleet.run(30, lambda *_: replace(REFUSED, cause=Cause.TLS))
-    assert all(each in found.remedy for each in ("--trust FILE", "/etc/ca.pem", "api.example"))
+    assert "verify the name api.example against /etc/ca.pem" in found.fact
     assert "sidecar" not in str(found)
     assert "doctor" not in str(found)
