@@ -10,6 +10,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import INGRESS_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK
+from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.wording import listed
 from raftreg_cli.call import Call
 from raftreg_cli.edge.plan import Site, sites_of
@@ -25,10 +26,11 @@ _CHECKS: Final = {
 
 
 class Gateways(NamedTuple):
-    """The `sites` that lead to a service or that it serves, and its row of `external list`."""
+    """The `sites` that lead to a service or that it serves; its outside row and entry."""
 
     sites: tuple[Site, ...] = ()
     outside: dict[str, Any] | None = None
+    linked: LinkedService | None = None
 
     def json(self) -> dict[str, Any]:
         """Return the fields for the output in JSON."""
@@ -70,7 +72,7 @@ async def gateways_of(call: Call, service: str) -> Gateways:
             sites += own
     if linked := (await outside_services(call, _STALE)).get(name):
         [outside] = await described(call, [linked], _STALE)
-    return Gateways(tuple(sites), outside)
+    return Gateways(tuple(sites), outside, linked)
 
 
 async def _is_in_use(call: Call, entry: dict[str, Any]) -> bool:

@@ -15,14 +15,17 @@ _OF_CHECKS: Final = ("check_critical", "check_warning")
 
 
 async def service_problems(
-    client: RegistryClient, service: str, hosts: Iterable[str], related: Iterable[str]
+    client: RegistryClient,
+    whole: ProblemListJson | None,
+    service: str,
+    hosts: Iterable[str],
+    related: Iterable[str],
 ) -> ProblemListJson | None:
-    """Return the problems of a service and its hosts, without checks; None without a list.
+    """Return the part of a list about a service and its hosts, without checks; None without one.
 
     The result also has those of the `related` services: its edges, or the services behind it.
     """
-    subject = f"service {service}".lower()
-    whole = own = await cluster_problems(client)
+    subject, own = f"service {service}".lower(), whole
     if whole is not None and (whole.omitted or not whole.complete):  # it may be cut
         own = await cluster_problems(client, subject)
     if whole is None or own is None:
@@ -51,7 +54,6 @@ def problem_lines(problems: Iterable[ListedProblemJson]) -> Iterator[str]:
             yield f"For {each.subject}: {each.remedy}"
         else:
             # Such a remedy would lead back to this output.
-            is_circular = re.fullmatch(r"Run `raftreg why [^`]*`\.", each.remedy)
-            text = each.told_fact if is_circular else str(each)
+            text = re.sub(r" Run `raftreg why [^`]*`\.", "", str(each))
             since = reading.shown(datetime.fromisoformat(each.since))
             yield f"{'Warning' if each.warning else 'Problem'} since {since}: {text}"

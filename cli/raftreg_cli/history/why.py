@@ -1,5 +1,6 @@
 """`raftreg why`: the reasons for which instances are not in discovery."""
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -15,9 +16,11 @@ from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.commands.lookup import unknown_service
 from raftreg_cli.history import reading
 from raftreg_cli.history.gateways import Gateways, gateways_of
+from raftreg_cli.history.hops import Probes, Problems, probes_of
 from raftreg_cli.history.service_problems import doubt_of, problem_lines, service_problems
 from raftreg_cli.output import columns, plain_lines, printable
 from raftreg_cli.status.host import host_report
+from raftreg_cli.status.listing import cluster_problems
 
 _MEANINGS: Final = {
     "warning": "warning: in DNS and the mesh, but `raftreg lookup` shows it only with --all.",
@@ -27,24 +30,29 @@ _MEANINGS: Final = {
 
 @click.command()
 @click.argument("service")
+@click.option("--no-probe", is_flag=True, help="Do not connect to the instances.")
+@click.option("--request", "path", metavar="PATH", help="Also send GET PATH to each program.")
 @reads
 @in_datacenter
 @with_client
 @reading.reads_history
-async def why(call: Call, service: str, read: Read) -> None:
+async def why(call: Call, service: str, no_probe: bool, path: str | None, read: Read) -> None:
     """Explain why instances of SERVICE are not in discovery, since when, and by whom.
+
+    It also follows the way of a call, and names the first hop that fails: a caller's sidecar, the
+    route, the instance's port, TLS, the program's port. For that, it connects from this host to up
+    to 20 instances, and sends no request without --request.
 
     Also shows the problems of the service and of its hosts, instances and addresses that were
     removed in the last day, and this host's refused registrations. It names the sites of an
     edge or of a service behind it, and URL, check and callers of an outside service. Exit code 4
-    for an unknown service, and 1 if the history has a gap; problems do not change it. With
-    --datacenter, only instances are shown, without actors.
+    for an unknown service, and 1 if the history has a gap; problems and probes do not change it.
+    With --datacenter, only instances are shown, without actors.
     """
-    if not service:
-        raise click.UsageError("SERVICE is empty")
+    _check_usage(service, path, can_probe=not no_probe and not call.client.datacenter)
     found = await reading.from_any_server(call.client.history.why, service, read=read)
     refusals, listed, doubt = [], None, "The problems of another datacenter are not shown."
-    gateways = Gateways()
+    gateways, probes = Gateways(), None
     if not call.client.datacenter:
         try:
             gateways = await gateways_of(call, service)
@@ -53,14 +61,19 @@ async def why(call: Call, service: str, read: Read) -> None:
         related = {name for each in gateways.sites for name in (each.edge, each.service)}
         hosts = (each.node for each in found.instances if each.state != "removed")
         refusals = await _refusals(call)
-        listed = await service_problems(call.client, service, hosts, related)
+        whole = await cluster_problems(call.client)
+        listed = await service_problems(call.client, whole, service, hosts, related)
         doubt = doubt_of(listed)
+        if found.instances and not no_probe:
+            known = [each for it in (listed, whole) if it for each in it.problems]
+            probes = await _probes(call, service, list(dict.fromkeys(known)), gateways, path or "")
     problems = [each for each in (listed.problems if listed else ()) if str(each) not in refusals]
     refused, told = _shown(call, refusals), _shown(call, problem_lines(problems))
     told = [*map(printable, gateways.lines()), *told]
+    told += map(printable, probes.lines() if probes else ())
     if found.instances:
         more = {"Refused": refused, "Problems": problems, "ProblemsComplete": not doubt}
-        more |= gateways.json()
+        more |= gateways.json() | {"Probes": msgspec.to_builtins(probes)}
         call.show(msgspec.to_builtins(found) | more, "\n".join((*_lines(found), *told, *refused)))
     if doubt:
         reading.note(doubt)
@@ -70,6 +83,25 @@ async def why(call: Call, service: str, read: Read) -> None:
     if not found.instances:
         unknown = await unknown_service(call, service, Read(consistency=Consistency.STALE))
         raise NotFound("\n".join((unknown, *told, *refused)))
+
+
+def _check_usage(service: str, path: str | None, *, can_probe: bool) -> None:
+    if not service:
+        raise click.UsageError("SERVICE is empty")
+    if path is not None and not re.fullmatch("/[!-~]*", path):
+        raise click.UsageError("--request needs a path such as /health, in ASCII without spaces")
+    if path and not can_probe:
+        raise click.UsageError("--request excludes --no-probe and --datacenter")
+
+
+async def _probes(
+    call: Call, service: str, problems: Problems, gateways: Gateways, path: str
+) -> Probes | None:
+    try:
+        return await probes_of(call, service, problems, gateways.linked, path)
+    except RaftregError as error:
+        reading.note(f"The way of a call is not tried: {error.message}")
+        return None
 
 
 async def _refusals(call: Call) -> list[str]:

@@ -1,6 +1,7 @@
 """A server with history, and commands that run in Berlin's time zone."""
 
 import time
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -22,6 +23,12 @@ def zone():
         use("CET-1CEST,M3.5.0,M10.5.0/3")
         yield use
     time.tzset()
+
+
+@pytest.fixture(autouse=True)
+def unprobed(monkeypatch):
+    """Keeps `why` from connecting to the addresses that tests make up."""
+    monkeypatch.setattr("raftreg_cli.history.why.probes_of", AsyncMock(return_value=None))
 
 
 @pytest.fixture
