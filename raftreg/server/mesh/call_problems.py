@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from shlex import quote
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -228,7 +228,8 @@ def _cause(failing: Failing, entries: ConfigTable, wall_s: float) -> Cause | Non
 def _limits(cause: Cause | None, entries: ConfigTable, service: str) -> Iterator[tuple[str, str]]:
     """Yield the written limits of the kind that was hit: field with value, and kind with name."""
     group, defaults = _GROUPS.get(cause, ""), entries.defaults(service)
-    own = (defaults.get("Raftreg") or {}).get(group)
+    blocks: tuple[Mapping[str, Any], ...] = defaults, entries.proxy_defaults()
+    own, shared = ((it.get("Raftreg") or {}).get(group) for it in blocks)
     routes = (entries.of_service("service-router", service) or {}).get("Routes") or ()
     written: list[tuple[str, str, object]] = []
     if cause is Cause.TIMEOUT:
@@ -238,10 +239,9 @@ def _limits(cause: Cause | None, entries: ConfigTable, service: str) -> Iterator
         field = "LocalRequestTimeoutMs"
         written.append(("service-defaults", field, defaults.get(field)))
     elif cause in (Cause.UNANSWERED, Cause.STALLED):
-        value = (entries.resolver(service) or {}).get("ConnectTimeout")
-        written.append(("service-resolver", "ConnectTimeout", value))
-    kind = "proxy-defaults" if own is None else "service-defaults"
-    block = (entries.proxy_defaults().get("Raftreg") or {}).get(group) if own is None else own
+        resolver: Mapping[str, Any] = entries.resolver(service) or {}
+        written.append(("service-resolver", "ConnectTimeout", resolver.get("ConnectTimeout")))
+    kind, block = ("proxy-defaults", shared) if own is None else ("service-defaults", own)
     fields = block.items() if isinstance(block, Mapping) else ()
     written += [(kind, f"{group}.{key}", value) for key, value in fields if key not in _NOT_HIT]
     written += [(kind, group, block)] if isinstance(block, list | tuple) else []
