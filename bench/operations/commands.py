@@ -27,7 +27,7 @@ from raftreg_cli.main import cli
 #: A second form of a command has its description after `#`.
 _TABLE = """
 one lookup svc-1
-one why svc-1
+one why svc-1 --no-probe
 one services show svc-1
 all services list | catalog services -tags
 one @services register --name s{n} --port 80 --no-check | @services register -name s{n} -port 80

@@ -66,6 +66,7 @@ ROWS = [
     "server.history.recorder.QUERIES_MAX QUERY_S server.history.routes.BLOCKING_MAX",
     "server.history.past.ROWS_MAX BYTES_MAX",
     "server.history.why_routes.REMOVED_MAX",
+    "cli.history.hops.INSTANCES_MAX",
     "mesh.types.UPSTREAMS_MAX",
     "mesh.stats.report.PROXY_REPORT_BYTES_MAX",
     "server.mesh.call_records.WAITING_MAX WAITING_BYTES_MAX",

@@ -106,13 +106,14 @@ class Ledger:
             if dated[-1].is_listed and not entry.host and not entry.problem.warning:
                 causes[entry.problem.code, entry.problem.subject] = now_s + AFTERMATH_S
         self._began, self._causes = began, causes
-        ranks: dict[tuple[bool, bool, bool], list[Entry]] = {}
+        ranks: dict[tuple[bool, ...], list[Entry]] = {}
         for entry in dated:
             yield
             problem = entry.problem
             if (problem.effect_of, problem.subject) not in causes:
                 rank = not entry.is_listed, problem.warning, not entry.is_lasting
-                ranks.setdefault(rank, []).append(entry)
+                # A host's report can't hide the failing calls that it explains, but it leads them.
+                ranks.setdefault((*rank, problem.code != "address_lost"), []).append(entry)
         return [entry for rank in sorted(ranks) for entry in ranks[rank]]
 
 
