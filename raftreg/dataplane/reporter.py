@@ -126,5 +126,6 @@ class Reporter:
         window = self._statistics.take()
         self._unsent.add(window.traffic, window.recoveries.items(), window.legs, window.instances)
         self._unsent.causes.merge(window.causes)
+        self._unsent.paths.merge(window.paths)
         instance = self._instance()[:NAME_CHARS_MAX]
         return tuple(replace(row, instance=instance) for row in window.breakers)

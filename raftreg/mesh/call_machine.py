@@ -729,9 +729,8 @@ class CallMachine:
     def _report_attempt(
         self, state: TargetState, assignment: Assignment, outcome: Outcome | None
     ) -> None:
-        self._environment.sink(
-            AttemptEnded(self._upstream.name, state.target.id, assignment.instance.key, outcome)
-        )
+        name, key = self._upstream.name, assignment.instance.key
+        self._environment.sink(AttemptEnded(name, state.target.id, key, outcome, self._call))
 
     def _report_version(self, outcome: Outcome | None, *, refused: bool = False) -> None:
         """Report the first result of a call to a service in a rollout. Later ones are ignored."""

@@ -8,7 +8,7 @@ from raftreg.mesh.resilience.breaker import Transition
 from raftreg.mesh.resilience.outlier import Ejection
 from raftreg.mesh.resilience.retry import Stop
 from raftreg.mesh.rollout.legs import Leg
-from raftreg.mesh.types import Outcome, Reason
+from raftreg.mesh.types import Call, Outcome, Reason
 
 
 class Result(enum.Enum):
@@ -36,6 +36,7 @@ class AttemptEnded(msgspec.Struct, frozen=True):
     target: str
     instance: str
     outcome: Outcome | None
+    call: Call | None = None
 
 
 class Repeated(msgspec.Struct, frozen=True):

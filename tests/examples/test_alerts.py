@@ -17,6 +17,7 @@ INSTANCES = 'raftreg_service_instances{{service="{}", status="{}"}}'.format
 FAULTS = (
     ("Problem", 'raftreg_problems{code="a", severity="problem"}', "_", "1"),
     ("Warning", 'raftreg_problems{code="a", severity="warning"}', "_", "1"),
+    ("InstanceSlow", 'raftreg_problems{code="instance_slow", severity="warning"}', "_", "1"),
     ("ServerDown", SERVER, "1", "0"),
     ("NoServerScraped", SERVER, "1", "_"),
     ("NoLeader", "raftreg_raft_leader_known", "1", "0"),

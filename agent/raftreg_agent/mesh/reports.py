@@ -104,6 +104,7 @@ class ReportForwarder:
             self._unsent.causes.merge(
                 msgspec.structs.replace(row, caller=report.service) for row in report.causes
             )
+            self._unsent.paths.merge(report.paths)
             self._breakers.put(
                 sender,
                 [msgspec.structs.replace(row, caller=report.service) for row in report.breakers],

@@ -27,6 +27,12 @@ NO_LEGS = (
     "No calls to a service in a rollout in the last 20 seconds. `raftreg rollout start` begins a "
     "rollout."
 )
+NO_PATHS = (
+    "No path had repeated calls of 100 ms or more in the last minutes. Only HTTP calls from "
+    "`raftreg proxy`, an edge or a MeshClient are counted."
+)
+PATHS_NOTE = "Calls from Envoy are missing: it reports no paths."
+_PATH_HEADERS = ("PATH", "CALLS", "TYPICAL", "SLOWEST INSTANCE", "TYPICAL THERE")
 _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
 #: Fields of blocked calls. Each has a column while there are such calls.
 _BLOCKED: tuple[Literal["Denied", "Limited"], ...] = ("Denied", "Limited")
@@ -53,6 +59,11 @@ _LEG_HEADERS = ("CALLER", "SERVICE", "ROUTE", "VERSION", "CALLS/S", "ERRORS", "4
     help="One row per called instance, with the calls of all services. Retries count, too.",
 )
 @click.option(
+    "--paths",
+    is_flag=True,
+    help="The slowest paths of --service in the last minutes. Needs `service` write.",
+)
+@click.option(
     "--service", default="", metavar="NAME", help="Show only calls from and to this service."
 )
 @click.option(
@@ -70,6 +81,7 @@ async def top(
     routes: bool,
     legs: bool,
     instances: bool,
+    paths: bool,
     service: str,
     interval_s: float,
 ) -> None:
@@ -83,13 +95,16 @@ async def top(
         raise click.UsageError("--legs always has one row per route: leave out --routes.")
     if instances and (routes or legs):
         raise click.UsageError("--instances can't be combined with --routes or --legs.")
+    if paths and (routes or legs or instances or not service):
+        raise click.UsageError("--paths needs --service, and can't be combined with other views.")
     shape = leg_table if legs else partial(table, routes=routes)
-    shape = instance_table if instances else shape
-    empty = NO_LEGS if legs else EMPTY
-    params = {"service": service} if service else {}
+    shape = instance_table if instances else path_table if paths else shape
+    params = ({"service": service} if service else {}) | ({"paths": "true"} if paths else {})
     if once or call.output is Output.JSON or not sys.stdout.isatty():
         found = chosen(await call.get(PATH, **params), service)
         call.show(found, shape(found))
+        if paths:
+            click.echo(PATHS_NOTE, err=True)
         return
     with Live(Text("Loading…"), screen=True, auto_refresh=False) as live:
         last = Text("No data yet.")
@@ -97,8 +112,9 @@ async def top(
             try:
                 found = chosen(await call.get(PATH, **params), service)
                 picture = shape(found)
-                last = rich_table(picture) if picture.rows else Text(empty)  # type: ignore[assignment]
-                note = "Sums of the last 20 seconds. Press Ctrl-C to exit."
+                last = rich_table(picture) if picture.rows else Text(picture.empty)  # type: ignore[assignment]
+                note = PATHS_NOTE if paths else "Sums of the last 20 seconds."
+                note += " Press Ctrl-C to exit."
             except RaftregError as error:
                 note = f"Not updated: {error.message}"
             live.update(Group(last, Text(f"\n{note}", style="dim")), refresh=True)
@@ -111,6 +127,8 @@ def chosen(traffic: TrafficJson, service: str) -> TrafficJson:
     def wanted[Row: (TrafficRowJson, LegJson)](rows: list[Row]) -> list[Row]:
         return [row for row in rows if service in ("", row["Source"], row["Destination"])]
 
+    if "Paths" in traffic:
+        return traffic
     return TrafficJson(
         Edges=wanted(traffic["Edges"]),
         Rows=wanted(traffic["Rows"]),
@@ -175,6 +193,22 @@ def instance_table(traffic: TrafficJson) -> Columns:
     ]
     is_blocked = any(edge.get(field) for edge in traffic["Edges"] for field in _BLOCKED)
     return columns(_INSTANCE_HEADERS, rows, NONE_ARRIVED if is_blocked else EMPTY)
+
+
+def path_table(traffic: TrafficJson) -> Columns:
+    """Return the slowest paths of a service as a table."""
+    rows = [
+        (
+            "(others)" if row["Path"] == "*" else row["Path"],
+            str(row["Count"]),
+            duration(row["TypicalMs"]),
+            row["Instance"],
+            duration(row["InstanceMs"]),
+        )
+        for row in traffic.get("Paths", [])
+    ]
+    too_old = "The servers are too old to know paths."
+    return columns(_PATH_HEADERS, rows, NO_PATHS if "Paths" in traffic else too_old)
 
 
 def _cells(row: TrafficRowJson) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ groups:
           runbook_url: docs/operations/monitoring.md#raftregproblem
 
       - alert: RaftregWarning
-        expr: max by (code) (raftreg_problems{severity="warning"}) > 0
+        expr: max by (code) (raftreg_problems{severity="warning", code!="instance_slow"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -113,6 +113,14 @@ groups:
         annotations:
           summary: "More than 5 % of the calls to {{ $labels.destination }} fail."
           runbook_url: docs/operations/monitoring.md#raftregcallsfailing
+
+      - alert: RaftregInstanceSlow
+        expr: max(raftreg_problems{code="instance_slow"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An instance is far slower than its peers: see `raftreg status`."
+          runbook_url: docs/operations/monitoring.md#raftreginstanceslow
 
       - alert: RaftregNoServerScraped
         expr: absent(up{job="raftreg", process="server"})

@@ -28,6 +28,7 @@ from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats.causes import OF_REASON, CauseCounts, of_attempt
 from raftreg.mesh.stats.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
+from raftreg.mesh.stats.path_calls import PathMeter
 from raftreg.mesh.stats.traffic import (
     NAME_CHARS_MAX,
     OTHERS,
@@ -194,6 +195,7 @@ class CallMeter:
             "instance"), new state and cause.
         ejections: Ejected instances, by destination, target and cause.
         causes: Failed attempts, and calls that were refused without one, for the registry.
+        paths: Attempts at slow paths, for the registry.
     """
 
     def __init__(self) -> None:
@@ -207,6 +209,7 @@ class CallMeter:
         self.transitions = Tally()
         self.ejections = Tally()
         self.causes = CauseCounts()
+        self.paths = PathMeter()
         self._remote = Traffic()
         self._legs = LegCounts()
         self._instances = InstanceCalls(PROXY_KEYS_MAX)
@@ -235,6 +238,7 @@ class CallMeter:
             self._count_call(cast(CallEnded, event))
         elif isinstance(event, AttemptEnded):
             self._instances.count(event)
+            self.paths.count(event)
             outcome = event.outcome
             if outcome is None or outcome.failed:
                 self.causes.count(event.upstream, event.instance, of_attempt(outcome))

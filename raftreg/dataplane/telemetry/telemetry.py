@@ -22,6 +22,7 @@ from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.causes import CauseRow
 from raftreg.mesh.stats.instance_calls import InstanceRow
+from raftreg.mesh.stats.path_calls import PathRow
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 
 SWEEP_EVERY_S: Final = 60.0
@@ -37,6 +38,7 @@ class Window(msgspec.Struct, frozen=True):
         breakers: Present states of breakers and bulkheads.
         instances: Outbound calls by instance.
         causes: Failures of outbound calls by cause.
+        paths: Outbound calls to slow paths.
     """
 
     traffic: Traffic
@@ -45,6 +47,7 @@ class Window(msgspec.Struct, frozen=True):
     breakers: tuple[BreakerRow, ...] = ()
     instances: tuple[InstanceRow, ...] = ()
     causes: tuple[CauseRow, ...] = ()
+    paths: tuple[PathRow, ...] = ()
 
 
 class Telemetry(Collector):
@@ -113,6 +116,7 @@ class Telemetry(Collector):
             breakers,
             self.outbound.take_instances(),
             self.outbound.causes.take(),
+            self.outbound.paths.take(),
         )
 
     def adopt(self, plans: Mapping[str, Plan | None]) -> None:

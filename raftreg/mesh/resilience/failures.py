@@ -24,6 +24,10 @@ _PREFIXES_MAX: Final = 8
 _PATTERN_LENGTH_MAX: Final = 256
 #: A segment of the path or a part of the query that has a digit.
 _ID: Final = re.compile(r"(?<![^/?&=])[^/?&=\d]*+\d[^/?&=]*")
+#: A segment that people may not see: an id, and all else that is not a few short words.
+_HIDDEN: Final = re.compile(r"/(?!(?:[._-]?[A-Z]?[a-z]{1,15}(?![a-z])){1,4}+(?:/|\Z))[^/]+")
+_METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
+PATH_NAME_CHARS_MAX: Final = 80
 
 
 class Page(NamedTuple):
@@ -49,6 +53,13 @@ def page_of(call: Call) -> Page:
     text = url[:_PATTERN_LENGTH_MAX]
     pattern = f"{_ID.sub('0', text)} {call.method[:16]}"
     return Page(hash((url, call.method)), text, pattern, _ID.findall(text))
+
+
+def path_name(call: Call) -> str:
+    """Return the pattern of a call's page for people, without its query: `GET /orders/*/items`."""
+    path = call.path[:_PATTERN_LENGTH_MAX] if call.path.startswith("/") else "/*"
+    method = call.method if call.method in _METHODS else "*"
+    return f"{method} {_HIDDEN.sub('/*', path)}"[:PATH_NAME_CHARS_MAX]
 
 
 def _common_prefix(first: str, second: str) -> str:

@@ -28,6 +28,7 @@ from raftreg.mesh.stats.report_pace import (
     URGENT_PER_S,
     ReportSchedule,
 )
+from raftreg.mesh.stats.slow_calls import SlowCalls
 from raftreg.mesh.stats.traffic_json import LearnedJson, TrafficJson
 from raftreg.mesh.stats.traffic_view import TrafficSettings, TrafficView
 
@@ -83,6 +84,7 @@ class CallStatistics:
         callers: The pairs of services with recent calls.
         history: Calls of the last minutes by service.
         failing: Services whose calls keep failing.
+        slow: Slow paths and instances.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class CallStatistics:
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
         self.history = CallHistory(now_s)
         self.failing = FailingCalls()
+        self.slow = SlowCalls()
         self._breakers = BreakerTable(BREAKERS_MAX)
         self._routine = ReportSchedule(ROUTINE_PER_S)
         self._urgent = ReportSchedule(URGENT_PER_S)
@@ -123,6 +126,7 @@ class CallStatistics:
                 self._of(service, now_s).planner.merge(seen)
             self.history.add(report.traffic.rows, now_s)
             self.failing.add(report, node, now_s, self._routine.pause_s(now_s))
+            self.slow.add(report.paths, now_s, self._routine.pause_s(now_s))
             self._instances.add(report.instances, now_s)
             self._breakers.put(node or report.reporter, report.breakers, now_s, node)
             self.callers.add(report.traffic.rows, now_s)

@@ -6,16 +6,20 @@ A step that was not watched from its begin to its end is unknown, which is not t
 import math
 from array import array
 from collections.abc import Callable, Iterable
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
-from raftreg.mesh.stats.traffic import OTHERS, Row
+from raftreg.mesh.stats.traffic import OTHERS, CodeClass, Row
 
 STEP_S: Final = 15
 STEPS: Final = 60
-#: Services with a history of calls, and with one of health. Each takes about 1 KB.
+#: Services with a history of calls, and with one of health. Each takes 1 to 2 KB.
 SERVICES_MAX: Final = 10_000
 _KEPT: Final = STEPS + 1  # with the present step
 _NUMBER_MAX: Final = 2**32 - 1
+#: Unit of the sums of durations.
+_TICK_NS: Final = 100_000
+#: These calls last as long as their connections.
+_UNTIMED: Final = (CodeClass.TCP, CodeClass.INFORMATIONAL)
 
 #: The numbers of each step, the oldest first; None for an unknown step.
 Series = list[tuple[int, ...] | None]
@@ -26,13 +30,14 @@ class PointJson(TypedDict):
 
     `Errors` and `Denied` are part of `Calls`; `Denied` includes the calls that a rate limit has
     refused. `Healthy` is the lowest number of instances that were not critical, with the checks of
-    their sidecars.
+    their sidecars. `MeanMs` is the mean duration of the calls, without TCP and WebSockets.
     """
 
     Time: str
     Calls: int | None
     Errors: int | None
     Denied: int | None
+    MeanMs: NotRequired[float | None]
     Healthy: int | None
     Instances: int | None
 
@@ -132,10 +137,10 @@ class _History:
 
 
 class CallHistory(_History):
-    """Calls, errors and blocked calls by called service, in the step in which they are reported."""
+    """Calls, errors, blocked calls, timed calls and their time, by called service and step."""
 
     def __init__(self, now_s: float) -> None:
-        super().__init__(now_s, 3)
+        super().__init__(now_s, 5)
 
     def add(self, rows: Iterable[Row], now_s: float) -> None:
         """Add the checked rows of a report."""
@@ -143,9 +148,11 @@ class CallHistory(_History):
         for row in rows:
             name = row.key.destination
             if name != OTHERS and (ring := self._ring(name, step)) is not None:
-                calls, errors, blocked = ring.at(max(step, ring.last))
+                calls, errors, blocked, timed, ticks = ring.at(max(step, ring.last))
                 blocked += row.denied + row.limited
-                ring.put(step, (calls + row.count, errors + row.errors, blocked))
+                if row.key.code not in _UNTIMED:
+                    timed, ticks = timed + row.count, ticks + round(row.latency.sum_ns / _TICK_NS)
+                ring.put(step, (calls + row.count, errors + row.errors, blocked, timed, ticks))
 
 
 class HealthHistory(_History):
@@ -183,6 +190,9 @@ def points(
             Calls=None if called is None else max(called[0], called[2]),
             Errors=None if called is None else called[1],
             Denied=None if called is None else called[2],
+            MeanMs=round(called[4] * _TICK_NS / called[3] / 1e6, 1)
+            if called and called[3]
+            else None,
             Healthy=None if counted is None else counted[0],
             Instances=None if counted is None else counted[1],
         )

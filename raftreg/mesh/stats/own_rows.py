@@ -53,7 +53,7 @@ def _calls(report: MeshReport) -> set[Call]:
     calls.update((report.service or row.caller, row.service) for row in report.causes)
     if report.service:  # in an agent's report only the rows above tell who the callers are
         calls.update((report.service, called) for called in report.recoveries)
-        calls.update((report.service, row.service) for row in report.instances)
+        calls.update((report.service, row.service) for row in (*report.instances, *report.paths))
     return calls - {(OTHERS, OTHERS)}
 
 
@@ -80,6 +80,7 @@ def _only(report: MeshReport, calls: Mapping[Call, bool], speaks_for: SpeaksFor)
         breakers=tuple(row for row in report.breakers if (row.caller, row.service) in calls),
         recoveries={name: seen for name, seen in report.recoveries.items() if name in judged},
         instances=tuple(row for row in report.instances if row.service in judged),
+        paths=tuple(row for row in report.paths if row.service in judged),
         causes=tuple(
             row for row in report.causes if calls.get((report.service or row.caller, row.service))
         ),

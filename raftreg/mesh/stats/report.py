@@ -23,6 +23,7 @@ from raftreg.mesh.stats import traffic
 from raftreg.mesh.stats.breaker_rows import AGENT_ROWS_MAX, BreakerRow
 from raftreg.mesh.stats.causes import CAUSES_MAX, CauseCounts, CauseRow
 from raftreg.mesh.stats.instance_calls import AGENT_KEYS_MAX, ROWS_MAX, InstanceCalls, InstanceRow
+from raftreg.mesh.stats.path_calls import PATH_ROWS_MAX, PathCalls, PathRow
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, WINDOW_S_MAX, Key, Report, Sums, Traffic
 
 REPORT_PATH: Final = "/v1/agent/mesh/report"
@@ -79,6 +80,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         breakers: Present states of breakers and bulkheads.
         instances: Calls by instance.
         causes: Failures by cause.
+        paths: Calls to slow paths.
         troubles: Present failures of a sidecar. Agents do not pass them on.
     """
 
@@ -92,6 +94,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     breakers: Annotated[tuple[BreakerRow, ...], Limits(max_length=AGENT_ROWS_MAX)] = ()
     instances: Annotated[tuple[InstanceRow, ...], Limits(max_length=ROWS_MAX)] = ()
     causes: Annotated[tuple[CauseRow, ...], Limits(max_length=CAUSES_MAX)] = ()
+    paths: Annotated[tuple[PathRow, ...], Limits(max_length=PATH_ROWS_MAX)] = ()
     troubles: Troubles = Troubles()
 
     def encode(self) -> bytes:
@@ -145,6 +148,7 @@ class ReportBuffer:
 
     Attributes:
         causes: Failures by cause. They are sent only once: a lasting cause comes again.
+        paths: Calls to slow paths, likewise.
     """
 
     def __init__(self, reporter: str, now_s: float, keys_max: int = 200) -> None:
@@ -154,6 +158,7 @@ class ReportBuffer:
         self._window = _Window(now_s, Traffic(keys_max))
         self._sent: _Window | None = None
         self.causes = CauseCounts()
+        self.paths = PathCalls()
 
     def __bool__(self) -> bool:
         window = self._window
@@ -220,6 +225,7 @@ class ReportBuffer:
             breakers=breakers,
             instances=window.instances.rows(),
             causes=self.causes.take(),
+            paths=self.paths.take(),
         )
 
     def failed(self, error: RaftregError, now_s: float) -> None:

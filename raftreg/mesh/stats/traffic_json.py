@@ -65,17 +65,32 @@ class InstanceCallsJson(TypedDict):
     MeanMs: float
 
 
+class PathJson(TypedDict):
+    """Recent calls to a slow path, such as `GET /orders/*`; `*` stands for all other paths.
+
+    `TypicalMs` is the geometric mean of the times until the response began. `Instance` is the
+    slowest instance, as in `InstanceCallsJson`, and `InstanceMs` its typical time.
+    """
+
+    Path: str
+    Count: int
+    TypicalMs: float
+    Instance: str
+    InstanceMs: float
+
+
 class TrafficJson(TypedDict):
     """Traffic between services: `Edges` by pair, and `Rows` also by route and status.
 
     `Legs` are the calls to both versions of services in a rollout, and `Instances` all calls by
-    instance.
+    instance. `Paths` comes only on request.
     """
 
     Edges: list[TrafficRowJson]
     Rows: list[TrafficRowJson]
     Legs: NotRequired[list[LegJson]]
     Instances: NotRequired[list[InstanceCallsJson]]
+    Paths: NotRequired[list[PathJson]]
 
 
 class PlanJson(TypedDict):

@@ -20,12 +20,14 @@ from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, Tra
 from raftreg.mesh.stats.callers import Called
 from raftreg.mesh.stats.history import Series
 from raftreg.mesh.stats.report import decode_report
+from raftreg.mesh.stats.traffic_json import TrafficJson
 from raftreg.problems import Found
 from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_problems import failing_calls
+from raftreg.server.mesh.slow_problems import slow_instances
 from raftreg.server.problems.rule import Moment
 
 #: Jobs that wait for the thread. More are refused; agents repeat their reports.
@@ -47,12 +49,14 @@ class _Request(msgspec.Struct, frozen=True):
         text: A report, or the name of a service.
         node: Node of the agent that sent the report.
         denied: Only the traffic with denied calls.
+        paths: Only the slowest paths of the service.
     """
 
     kind: Literal["report", "traffic", "retries", "breakers"]
     text: bytes = b""
     node: str = ""
     denied: bool = False
+    paths: bool = False
 
 
 _MESH: Final = LeaderRequest(b"mesh\n", _Request, Refusable)
@@ -115,17 +119,20 @@ class CallRecords:
         """
         return await self._ask(_Request("report", data, node))
 
-    async def traffic(self, service: str = "", *, denied: bool = False) -> bytes:
+    async def traffic(
+        self, service: str = "", *, denied: bool = False, paths: bool = False
+    ) -> bytes:
         """Return the recent traffic as JSON (`TrafficJson`).
 
         Args:
             service: Only calls from and to this service; "": all.
             denied: Only `Edges` with denied calls, of all services.
+            paths: Only `Paths` of the service.
 
         Raises:
             NoLeader: No leader answered.
         """
-        return await self._ask(_Request("traffic", service.encode(), denied=denied))
+        return await self._ask(_Request("traffic", service.encode(), denied=denied, paths=paths))
 
     async def breakers(self) -> bytes:
         """Return the states of breakers and bulkheads as JSON (`BreakersJson`).
@@ -161,6 +168,10 @@ class CallRecords:
                 )
             case "traffic" if request.denied:
                 return await self.in_thread(lambda: _json(statistics.denied(now_s)))
+            case "traffic" if request.paths:
+                service = request.text.decode(errors="replace")
+                paths = await self.in_thread(lambda: statistics.slow.paths(service, now_s))
+                return _json(TrafficJson(Edges=[], Rows=[], Paths=paths))
             case "traffic":
                 service = request.text.decode(errors="replace")
                 return await self.in_thread(lambda: _json(statistics.traffic(now_s, service)))
@@ -204,10 +215,12 @@ class CallRecords:
         return rates
 
     def problems(self, moment: Moment) -> Found:
-        """Yield the problems of services whose calls fail; nothing unless this server leads."""
+        """Yield the problems of failing and slow calls; nothing unless this server leads."""
         if self._statistics is not None:
             failing = self._statistics.failing.present(self._clock.monotonic())
+            slow = self._statistics.slow.present(self._clock.monotonic())
             yield from failing_calls(failing, moment.state, moment.wall_s)
+            yield from slow_instances(slow, moment.state, moment.wall_s)
 
     def _leading(self) -> CallStatistics:
         if self._statistics is None:

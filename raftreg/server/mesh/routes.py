@@ -4,6 +4,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import (
     BY_HANDLER,
     UNCHECKED,
@@ -61,6 +62,7 @@ class CallRecordRoutes(Endpoints):
             _PRETTY,
             Param("service", "only calls from and to this service"),
             Param("denied", "only `Edges` with denied calls, of all services", Flag),
+            Param("paths", "only the slowest `Paths` of `service`, which needs `write`", Flag),
         ],
         answer=TrafficJson,
     )
@@ -72,10 +74,16 @@ class CallRecordRoutes(Endpoints):
         """
         options = options_of(request)
         service = query_of(request).get("service", "")
+        access, paths = authorization_of(request), "paths" in query_of(request)
+        if paths and not service:
+            raise InvalidRequest("paths needs the parameter service")
         if service:
             name_of(service, "service name")
-        body = await self._records.traffic(service, denied="denied" in query_of(request))
-        access = authorization_of(request)
+        if paths:  # they may hold names of people, which the service's owner sees anyway
+            access.require(Resource.SERVICE, service, Level.WRITE)
+        body = await self._records.traffic(
+            service, denied="denied" in query_of(request), paths=paths
+        )
         if access is not UNCHECKED:
             body = _readable_traffic(access, body)
         return _reply(request, body, options)
@@ -117,7 +125,7 @@ class CallRecordRoutes(Endpoints):
         answer=HistoryJson,
     )
     async def history(self, request: web.Request) -> Reply:
-        """Shows the last 15 minutes of a service: calls, errors and healthy instances.
+        """Shows the last 15 minutes of a service: calls, errors, latency and healthy instances.
 
         Not in Consul. The leader has them in memory, so the time before its election is null. The
         numbers of instances need the permission to read all nodes.
@@ -173,6 +181,10 @@ def _readable[Row: (TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)](
 
 def _readable_traffic(access: Authorization, body: bytes) -> bytes:
     traffic = msgspec.json.decode(body, type=TrafficJson)
+    if "Paths" in traffic:
+        for row in traffic["Paths"]:
+            row["Instance"] = row["Instance"] if _shows_node_of(access, row["Instance"]) else OTHERS
+        return json.dumps(traffic)
     return json.dumps(
         TrafficJson(
             Edges=_readable(access, traffic["Edges"]),

@@ -201,6 +201,10 @@ def test_commands_show_the_data_of_an_agent(raftreg: Raftreg, dev: Dev) -> None:
         with urllib.request.urlopen(f"http://{dev.http}/v1/mesh/traffic") as answer:
             known = answer.read()
     assert "cli-api" in raftreg("mesh", "top", "--service", "cli-api").out
+    paths = raftreg("mesh", "top", "--service", "cli-api", "--paths").err
+    assert "No path had" in paths
+    assert "Envoy" in paths
+    assert raftreg("mesh", "top", "--paths").code == 2
     assert "no delays were learned" in raftreg("mesh", "retries", "cli-api").out
     assert "No proxy reports breakers" in raftreg("mesh", "breakers").err
     assert "This agent has no proxies" in raftreg("mesh", "proxies").err

@@ -9,6 +9,7 @@ import pytest
 from raftreg.mesh.events import AttemptEnded
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceCalls
+from raftreg.mesh.stats.path_calls import Durations, PathRow
 from raftreg.raft.api import Role
 from raftreg.runtime.clock import ManualClock
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
@@ -68,6 +69,22 @@ async def test_instances_on_hidden_nodes_have_no_name(api: Running) -> None:
     secret = await token(api, rules, "reads-n1")
     _, found, _ = await api.ask("GET", "/v1/mesh/traffic?service=api", **by(secret))
     assert [row["Instance"] for row in found["Instances"]] == ["n1/a", "*"]
+
+
+async def test_paths_need_write_and_hide_nodes(api: Running) -> None:
+    row = PathRow("api", "api", "n2/a", "GET /users/alice", Durations(1, 5, 25))
+    await api.json(
+        "PUT", REPORT, data=msgspec.structs.replace(Proxy().report(), paths=(row,)).encode()
+    )
+    assert "Paths" not in await api.json("GET", "/v1/mesh/traffic?service=api")
+    assert (await api.ask("GET", "/v1/mesh/traffic?paths"))[0] == 400
+    await turn_on(api)
+    target = "/v1/mesh/traffic?service=api&paths"
+    reader = await token(api, 'service "api" { policy = "read" }', "reader")
+    assert (await api.ask("GET", target, **by(reader)))[0] == 403
+    owner = await token(api, 'service "api" { policy = "write" }', "owner")
+    (found,) = (await api.json("GET", target, **by(owner)))["Paths"]
+    assert (found["Path"], found["Instance"]) == ("GET /users/alice", "*")
 
 
 async def learned(api: Running, service: str) -> Any:

@@ -36,6 +36,9 @@ async def test_steps_have_calls_and_health(timed: Running) -> None:
         await sidecar(api, "n2", "api", status, LocalServicePort=80)
         await api.server.mesh.history.sample()
     clock.advance(2 * STEP_S)
+    found = (await api.json("GET", "/v1/mesh/history/api"))["Points"]
+    mean_ms = round((2 * OK.duration_s + BAD.duration_s) * 1000 / 3, 1)
+    assert [point["MeanMs"] for point in found[-4:]] == [None, mean_ms, None, None]
     assert await last(api, 4) == [UNKNOWN, (3, 1, 2, 3), (0, 0, 1, 3), (0, 0, 2, 3)]
 
     api.become(Role.LEADER)
@@ -67,17 +70,17 @@ def test_old_steps_do_not_return(pause: int) -> None:
     for step in (7, 7 + pause):
         calls.add(rows("api"), step * STEP_S)
     found = calls.series("api", (8 + pause) * STEP_S)
-    assert (found[-1], found.count((0, 0, 0))) == ((1, 0, 0), STEPS - 1 - (pause < STEPS))
+    assert (found[-1], found.count((0,) * 5)) == ((1, 0, 0, 1, 100), STEPS - 1 - (pause < STEPS))
 
 
 def test_a_service_without_room_has_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SERVICES_MAX", 1)
     calls, health = CallHistory(-1e6), HealthHistory(-1e6)
     calls.add(rows("a", "b"), 0.0)
-    assert [calls.series(name, STEP_S)[-1] for name in "ab"] == [(1, 0, 0), None]
+    assert [calls.series(name, STEP_S)[-1] for name in "ab"] == [(1, 0, 0, 1, 100), None]
     later_s = (STEPS + 1) * STEP_S
     calls.add(rows("b"), later_s)  # "a" has become idle
-    assert calls.series("b", later_s + STEP_S)[-1] == (1, 0, 0)
+    assert calls.series("b", later_s + STEP_S)[-1] == (1, 0, 0, 1, 100)
     for name in "ab":
         health.note(name, 1, 1, 0.0)
     assert [health.series(name, later_s)[-1] for name in "ab"] == [(1, 1), None]
@@ -94,4 +97,4 @@ def test_5000_services_take_little_memory() -> None:
         size_bytes = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    assert size_bytes < 10 * 1024 * 1024
+    assert size_bytes < 12 * 1024 * 1024

@@ -1,8 +1,8 @@
-// The last 15 minutes of a service: calls, errors and healthy instances.
+// The last 15 minutes of a service: calls, errors, latency and healthy instances.
 
 import { html } from "../vendor/preact.js";
 import { Charts } from "../chart.js";
-import { percent, rate } from "../figures.js";
+import { duration, percent, rate } from "../figures.js";
 
 const share = (field) => (point) => (point.Calls ? point[field] / point.Calls : null);
 const none = (point) => (point.Calls === 0 ? "no calls" : "unknown");
@@ -13,6 +13,7 @@ const CALLS = [
     title: "Errors", format: percent, least: 0.01, none,
     lines: [{ name: "failed", style: "bad", of: share("Errors") }, { name: "denied", style: "denied", of: share("Denied") }],
   },
+  { title: "Latency", format: duration, least: 1, none, lines: [{ name: "mean", style: "new", of: (point) => point.MeanMs ?? null }] },
 ];
 const INSTANCES = {
   title: "Instances", format: String, least: 1, none: () => "unknown",
@@ -26,5 +27,5 @@ export function Recent({ history: { StepSeconds, Points }, hasSidecars }) {
   }));
   const charts = hasSidecars || rows.some((row) => row.Calls) ? [...CALLS, INSTANCES] : [INSTANCES];
   return html`<section class="recent"><h2>Last 15 minutes</h2>
-    <${Charts} rows=${rows} charts=${charts} caption="Calls, errors and instances of the last 15 minutes" /></section>`;
+    <${Charts} rows=${rows} charts=${charts} caption="Calls, errors, latency and instances of the last 15 minutes" /></section>`;
 }
