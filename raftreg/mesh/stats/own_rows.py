@@ -53,7 +53,8 @@ def _calls(report: MeshReport) -> set[Call]:
     calls.update((report.service or row.caller, row.service) for row in report.causes)
     if report.service:  # in an agent's report only the rows above tell who the callers are
         calls.update((report.service, called) for called in report.recoveries)
-        calls.update((report.service, row.service) for row in (*report.instances, *report.paths))
+        calls.update((report.service, row.service) for row in report.instances)
+        calls.update((report.service, row.service) for row in report.paths)
     return calls - {(OTHERS, OTHERS)}
 
 

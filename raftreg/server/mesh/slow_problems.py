@@ -26,7 +26,7 @@ def slow_instances(found: Iterable[Slow], state: State, wall_s: float) -> Found:
         row = None if slow.instance in seen else _serving(state, slow.instance)
         if row is not None:
             seen.add(slow.instance)
-        yield row and _problem(slow, row, state, wall_s)
+        yield None if row is None else _problem(slow, row, state, wall_s)
 
 
 def _serving(state: State, key: str) -> ServiceInstance | None:
