@@ -78,10 +78,10 @@ async def test_the_last_15_minutes(browser: Browser) -> None:
         api.advance(STEP_S)
         await browser.open(f"{api.url}/ui/#/services/api")
         charts = await browser.shows("all callers 2/s", ".charts")
-        for text in ("failed 10 %", "denied 20 %", "healthy 1", "all 2"):
+        for text in ("failed 10 %", "denied 20 %", "mean ", "healthy 1", "all 2"):
             assert text in charts
         lines = await browser.js(_LINES)
-        assert [line["isDashed"] for line in lines] == [False, False, True, False, True]
+        assert [line["isDashed"] for line in lines] == [False, False, True, False, False, True]
         assert all(line["left"] > 90 for line in lines)
         await browser.click(".figures summary")
         await browser.shows("unknown", ".figures tbody tr:last-child")

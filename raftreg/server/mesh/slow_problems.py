@@ -5,6 +5,7 @@ from shlex import quote
 from typing import Final
 
 from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.sidecars import is_sidecar, represented
 from raftreg.core.config.entries.chaos import EXPERIMENT
 from raftreg.core.state import State
 from raftreg.mesh.chaos.gates import experiment
@@ -35,7 +36,8 @@ def _serving(state: State, key: str) -> ServiceInstance | None:
     row = state.catalog.service(node, service_id)
     if row is None:
         return None
-    behind = state.catalog.service(node, row.proxy.get("DestinationServiceID", "")) or row
+    rows = represented(state.catalog, row, mesh_service(row), ()) if is_sidecar(row) else []
+    behind = rows[0] if len(rows) == 1 else row
     checks = (*state.catalog.health_checks(row), *state.catalog.health_checks(behind))
     return None if any(check.status is Status.CRITICAL for check in checks) else behind
 

@@ -167,6 +167,23 @@ def test_an_instance_in_maintenance_is_no_warning():
     assert fleet.problems() == []
 
 
+def test_a_sidecar_stands_for_the_instance_at_its_port():
+    proxy = {"DestinationServiceName": "pay", "LocalServicePort": 80}
+    rows = [
+        ServiceInstance(node="n2", id="pay-a", name="proxy", kind="connect-proxy", proxy=proxy),
+        ServiceInstance(node="n2", id="program", name="pay", port=80),
+    ]
+    fleet, nodes = Fleet(), [Node(name="n2", address="10.0.0.2")]
+    fleet.state = State()
+    fleet.state.catalog.load(nodes, rows, [])
+    (problem,) = fleet.run(120, fleet.shop)[-1]
+    assert (problem.subject, problem.part) == ("service pay", "n2/program")
+    fleet.state = State()
+    check = Check(node="n2", check_id="_service_maintenance:program", service_id="program")
+    fleet.state.catalog.load(nodes, rows, [check])
+    assert fleet.problems() == []
+
+
 def test_a_chaos_experiment_is_named_and_leaves_no_warning():
     fleet = Fleet()
     fleet.run(120, fleet.shop)
