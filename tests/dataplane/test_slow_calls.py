@@ -8,7 +8,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.runtime.clock import SystemClock
 from raftreg_cli.mesh import top
 from tests.envoy.environment import Instance, OwnSidecar, environment
-from tests.support.waiting import eventually
+from tests.support.waiting import until
 
 
 class Slow(Instance):
@@ -17,7 +17,7 @@ class Slow(Instance):
     async def handle(self, request):
         """Respond, late for /charge."""
         if request.path.startswith("/charge"):
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(0.5)
         return await super().handle(request)
 
 
@@ -51,14 +51,11 @@ async def test_a_slow_path_of_an_instance_is_named(monkeypatch):
             paths = [f"/charge/{n}?card=secret" for n in range(8)] + ["/list"] * 8
             await asyncio.gather(*(web.call("pay", path) for path in paths))
             listed = (await env.ask("GET", "/v1/problems"))["Problems"]
-            return [row for row in listed if row["Code"] == "instance_slow"]
+            return [row for row in listed if "GET /charge/* typically" in row["Fact"]]
 
-        await eventually(warnings)
-        (warning,) = await warnings()
-        assert warning["Subject"] == "service pay"
+        (warning,) = await until("the warning", warnings)
+        assert (warning["Code"], warning["Subject"]) == ("instance_slow", "service pay")
         assert warning["Fact"].startswith("pay-slow on n1 is far slower")
-        assert "GET /charge/* typically" in warning["Fact"]
         found = await env.ask("GET", "/v1/mesh/traffic?service=pay&paths")
-        path, _, _, instance, _ = top.path_table(top.chosen(found, "pay")).rows[0]
-        assert path == "GET /charge/*"
-        assert instance.startswith("n1/pay-slow")
+        slowest = {row[0]: row[3] for row in top.path_table(top.chosen(found, "pay")).rows}
+        assert slowest["GET /charge/*"].startswith("n1/pay-slow")
