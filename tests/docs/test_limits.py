@@ -71,6 +71,8 @@ ROWS = [
     "mesh.stats.report.PROXY_REPORT_BYTES_MAX",
     "server.mesh.call_records.WAITING_MAX WAITING_BYTES_MAX",
     "mesh.stats.report_pace.ROUTINE_PER_S URGENT_PER_S",
+    "mesh.stats.path_calls.WATCHED_MAX mesh.stats.slow_calls.PATHS_MAX",
+    "mesh.stats.path_calls.PROXY_ROWS_MAX PATH_ROWS_MAX mesh.stats.slow_calls.RECORDS_MAX",
     "mesh.stats.history.SERVICES_MAX",
     "server.rollout.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
     "core.drains.DRAINS_MAX REASON_CHARS_MAX",
