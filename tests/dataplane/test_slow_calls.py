@@ -51,7 +51,7 @@ async def test_a_slow_path_of_an_instance_is_named(monkeypatch):
             paths = [f"/charge/{n}?card=secret" for n in range(8)] + ["/list"] * 8
             await asyncio.gather(*(web.call("pay", path) for path in paths))
             listed = (await env.ask("GET", "/v1/problems"))["Problems"]
-            return [row for row in listed if "GET /charge/* typically" in row["Fact"]]
+            return [row for row in listed if "to one path typically" in row["Fact"]]
 
         (warning,) = await until("the warning", warnings)
         assert (warning["Code"], warning["Subject"]) == ("instance_slow", "service pay")

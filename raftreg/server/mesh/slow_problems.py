@@ -43,9 +43,12 @@ def _serving(state: State, key: str) -> ServiceInstance | None:
 
 
 def _problem(slow: Slow, row: ServiceInstance, state: State, wall_s: float) -> Problem | None:
-    """Return the warning; None after a chaos experiment, whose calls are still in the samples."""
+    """Return the warning; None after a chaos experiment, whose calls are still in the samples.
+
+    It names no path: a path may hold a person's name, and every user of a host reads problems.
+    """
     service = mesh_service(row) or row.name
-    calls = "Its calls" if slow.path == OTHERS else f"Its calls to {slow.path}"
+    calls = "Its calls" if slow.path == OTHERS else "Its calls to one path"
     fact = (
         f"{row.id} on {row.node} is far slower than the other instances of {service}. {calls} "
         f"typically take {duration_text(slow.typical_s)}, theirs {duration_text(slow.peers_s)}."

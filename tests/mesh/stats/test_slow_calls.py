@@ -94,7 +94,8 @@ def test_one_slow_path_of_one_instance_is_a_warning_until_it_ends(instances):
         True,
     )
     assert problem.fact.startswith("pay-a on n2 is far slower than the other instances of pay.")
-    assert "POST /charge typically take" in problem.fact
+    assert "to one path typically take" in problem.fact
+    assert "/charge" not in str(problem)
     assert problem.reads == (("node", "n2"), ("service", "pay"))
     (row,) = fleet.paths()
     assert (row["Path"], row["Instance"]) == ("POST /charge", "n2/pay-a")
@@ -228,7 +229,7 @@ def test_invented_paths_displace_no_real_one_and_grow_nothing(repeats):
             for _ in range(repeats):
                 fleet.call(n, path, 0.5)
 
-    assert "/charge" in fleet.run(130, calls)[-1][0].fact
+    assert "one path" in fleet.run(130, calls)[-1][0].fact
     assert fleet.paths()[0]["Path"] == "POST /charge"
     assert len(fleet.paths()) <= (2 if repeats == 1 else slow_calls.PATHS_SHOWN)
     assert len(fleet.meter._slow) <= path_calls.CANDIDATES_MAX
