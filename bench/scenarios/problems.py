@@ -17,6 +17,7 @@ from raftreg.server.problems.keeper import REST_S_MAX, period_s
 
 CORE_PERCENT_MAX, HOLD_MS_MAX = 2.0, 50.0
 INSTANCES, OF_A_SERVICE, PASSES = 10_000, 10, 7
+HISTORY_BYTES = 256 << 20
 
 
 async def run(settings: RunSettings) -> list[Row]:
@@ -26,7 +27,7 @@ async def run(settings: RunSettings) -> list[Row]:
         return []
     with files(settings.directory) as directory, capture_logs():  # logs would mix with the table
         async with (
-            own_server(directory, 0) as (server, replica),
+            own_server(directory, HISTORY_BYTES) as (server, replica),
             aiohttp.ClientSession(f"http://127.0.0.1:{server.port}", raise_for_status=True) as http,
         ):
             count = 200 if settings.quick else INSTANCES
@@ -43,14 +44,18 @@ async def run(settings: RunSettings) -> list[Row]:
 async def _measure(
     server: RegistryServer, http: aiohttp.ClientSession, count: int, status: str
 ) -> list[Row]:
-    """Give all instances a status. One of them changes before each pass."""
+    """Give all instances a status. Each pass finds a new problem, and the change before it."""
     for number in range(count):
         await _register(http, number, count, status)
     gc.freeze()  # as in a server process
     passes = []
     for number in range(PASSES):
-        await _register(http, number, count, "warning")
+        port = 8000 + len(status)  # differs from that of the last measurement
+        await _register(http, number, count, "warning", port)
         passes.append(await _pass(server))
+    listing = await server.problems.listing(fresh=False)
+    if not any(each.changes for each in listing.entries):
+        raise RuntimeError("no problem has a change, so their cost was not measured")
     gc.unfreeze()
     name = f"problems: {count:,} {status} instances"
     return [
@@ -69,7 +74,9 @@ async def _measure(
     ]
 
 
-async def _register(http: aiohttp.ClientSession, number: int, count: int, status: str) -> None:
+async def _register(
+    http: aiohttp.ClientSession, number: int, count: int, status: str, port: int = 80
+) -> None:
     """Register an instance, and its sidecar, which calls the next three services."""
     services = count // OF_A_SERVICE
     name, *called = (f"svc-{(number + step) % services}" for step in range(4))
@@ -79,18 +86,18 @@ async def _register(http: aiohttp.ClientSession, number: int, count: int, status
     for service in ({"Service": name}, sidecar):
         check = {"Name": service["Service"], "ServiceID": service["Service"], "Status": status}
         node = {"Node": f"node-{number // OF_A_SERVICE}", "Address": "10.0.0.1"}
-        body = {**node, "Service": {**service, "Port": 80}, "Check": check}
+        body = {**node, "Service": {**service, "Port": port}, "Check": check}
         async with http.put("/v1/catalog/register", json=body) as response:
             await response.read()
 
 
 async def _pass(server: RegistryServer) -> tuple[float, float]:
-    """Return the CPU seconds of a pass, and those of its longest turn of the event loop."""
+    """Return the CPU seconds of a pass in all threads, and of its longest turn of the loop."""
     await asyncio.sleep(REST_S_MAX)
-    turns = [time.thread_time()]
+    began_s, turns = time.process_time(), [time.thread_time()]
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(server.problems.listing(fresh=True))
         while not task.done():
             await asyncio.sleep(0)
             turns.append(time.thread_time())
-    return turns[-1] - turns[0], max(b - a for a, b in pairwise(turns))
+    return time.process_time() - began_s, max(b - a for a, b in pairwise(turns))

@@ -106,8 +106,7 @@ class DnsServer:
         if self._blocked.lasting():
             yield Problem(
                 "dns_port_blocked",
-                f"No datagram reaches DNS at {self.address}, not even from this process: a "
-                "firewall drops them.",
+                f"No datagram reaches DNS at {self.address}, not even from this process.",
                 f"Allow UDP port {self.port} in the firewall of that host.",
             )
 

@@ -37,7 +37,8 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
         settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
             at once, but raises no alarm for `SETTLE_S`.
         effect_of: Code of a problem that replaces this symptom, if its subject has that one too.
-        why: The consequence, apart from `fact`. Only `raftreg doctor` sets and shows it.
+        why, changes: The consequence, apart from `fact`, and lines about the changes before it.
+            Only `raftreg doctor` sets and shows them.
         about: Further things whose changes may explain it, written like subjects: "service web",
             "host a1", "token ACCESSOR", "policy NAME", "auth-method NAME", "key PATH".
     """
@@ -55,6 +56,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     effect_of: str = ""
     why: str = ""
     about: tuple[str, ...] = ()
+    changes: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.fact} {self.remedy}".rstrip()

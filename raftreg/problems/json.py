@@ -1,6 +1,7 @@
 """JSON of the problems of a host and of the cluster, and of a host's report to the leader."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from datetime import datetime
 from typing import Annotated, Final
 
 import msgspec
@@ -48,6 +49,20 @@ class ProblemsJson(msgspec.Struct, frozen=True, rename="pascal"):
         return any(row.code in codes for row in self.rows)
 
 
+class ChangeJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A change that concerns a problem, and was made just before it. It need not be the cause.
+
+    `By` is empty without `acl` read. `Values` has a line for each field. `Undo` may be empty.
+    """
+
+    index: int
+    time: str
+    text: str
+    by: str = ""
+    values: tuple[str, ...] = ()
+    undo: str = ""
+
+
 class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """A problem of the cluster.
 
@@ -64,6 +79,7 @@ class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pasca
     remedy: str = ""
     warning: bool = False
     settling: bool = False
+    changes: tuple[ChangeJson, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.told_fact} {self.remedy}".rstrip()
@@ -72,6 +88,14 @@ class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pasca
     def told_fact(self) -> str:
         """The fact for a reader on another host."""
         return f"On {self.host}: {self.fact}" if self.host else self.fact
+
+    def change_lines(self) -> Iterator[str]:
+        """Yield the lines about the changes before it, in local time."""
+        for each in self.changes:
+            time = f"{datetime.fromisoformat(each.time).astimezone():%H:%M:%S}"
+            yield f"Before it, at {time}: {each.text}{each.by and ', by '}{each.by}"
+            yield from (f"  {line}" for line in each.values)
+            yield from [f"  To go back: {each.undo}"] if each.undo else ()
 
 
 class ProblemListJson(msgspec.Struct, frozen=True, rename="pascal"):
@@ -87,7 +111,12 @@ class ProblemListJson(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def problem_json(
-    problem: Problem, *, host: str = "", since: str = "", settling: bool = False
+    problem: Problem,
+    *,
+    host: str = "",
+    since: str = "",
+    settling: bool = False,
+    changes: tuple[ChangeJson, ...] = (),
 ) -> ListedProblemJson:
     """Convert a problem to a row of the list."""
     return ListedProblemJson(
@@ -99,6 +128,7 @@ def problem_json(
         remedy=problem.remedy,
         warning=problem.warning,
         settling=settling,
+        changes=changes,
     )
 
 

@@ -15,7 +15,7 @@ async def test_a_survivor_keeps_all_writes(cluster, load):
     await cluster.lose("server-1")
     await load.works()  # from now on the survivor has each write
     await cluster.lose("server-3")
-    await cluster["server-2"].until("raftreg status; true", "raftreg operator recover")
+    await cluster["server-2"].until("raftreg status; true", "docs/operations/recovery.md")
 
     await cluster.follow(moved(section(PAGE, "From a survivor"), {"server-1": "server-2"}))
     await load.works()

@@ -61,4 +61,5 @@ def _require_list(facts: Facts) -> None:
 
 def _findings(rows: Iterable[ListedProblemJson], *, warning: bool) -> Iterator[Problem]:
     for each in rows:
-        yield Problem(each.code, each.told_fact, each.remedy, warning or each.warning)
+        is_warning, changes = warning or each.warning, tuple(each.change_lines())
+        yield Problem(each.code, each.told_fact, each.remedy, is_warning, changes=changes)

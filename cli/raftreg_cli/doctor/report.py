@@ -27,6 +27,7 @@ def lines(process: Process | Unknown, results: Sequence[Result]) -> Iterator[str
             yield f"  Why:  {finding.why}"
         if finding.remedy:
             yield f"  Fix:  {finding.remedy}"
+        yield from (f"  {line}" for line in finding.changes)
     skipped: dict[str, list[str]] = {}
     for each in results:
         if each.skipped:
@@ -55,6 +56,7 @@ def shape(process: Process | Unknown, results: Sequence[Result]) -> dict[str, An
                 "what": finding.fact,
                 "why": finding.why,
                 "fix": finding.remedy,
+                **({"changes": finding.changes} if finding.changes else {}),
             }
             for finding in _findings(results)
         ],

@@ -9,7 +9,7 @@ from raftreg.errors import NoLeader
 from raftreg.problems import Found, Problem, clock_problems, disk_problems
 from raftreg.problems.json import ListedProblemJson, problem_json
 from raftreg.server.catalog import problems as catalog
-from raftreg.server.cluster.problems import RECOVERY_REMEDY, server_problems
+from raftreg.server.cluster.problems import RECOVERY_HINT, server_problems
 from raftreg.server.datacenters.outages import outages
 from raftreg_cli.durations import age_text
 from raftreg_cli.hidden_rows import OLD_S
@@ -58,8 +58,8 @@ def _merged(seen: Observation) -> list[ListedProblemJson]:
     """Merge all sources. Without a complete list, the servers' rules run here."""
     listing = seen.listing
     known = listing.problems if listing else ()
-    since = {each.code: each.since for each in known if each.host == seen.asked}
-    own = [problem_json(each, since=since.get(each.code, "")) for each in _own(seen)]
+    reported = [each for each in known if each.host == seen.asked]
+    own = [_dated(each, reported) for each in _own(seen)]
     if seen.failure_code:
         return own
     listed = [
@@ -81,6 +81,14 @@ def _merged(seen: Observation) -> list[ListedProblemJson]:
     return found
 
 
+def _dated(problem: Problem, reported: list[ListedProblemJson]) -> ListedProblemJson:
+    """Add the leader's knowledge to a problem of the host. Its text may have changed since."""
+    rows = [each for each in reported if each.code == problem.code]
+    same = [each for each in rows if each.fact == problem.fact or len(rows) == 1]
+    since = (same or rows)[0].since if rows else ""
+    return problem_json(problem, since=since, changes=same[0].changes if same else ())
+
+
 def _own(seen: Observation) -> Iterator[Problem]:
     """Yield the problems that the host reports now; the leader may have older ones."""
     for each in seen.own_problems:
@@ -88,7 +96,7 @@ def _own(seen: Observation) -> Iterator[Problem]:
         if each.code == "servers_missing":
             if seen.servers and seen.leader is None:
                 continue  # `_of_servers` names each of them
-            remedy += f" {RECOVERY_REMEDY}"
+            remedy += f" {RECOVERY_HINT}"
         yield msgspec.structs.replace(each, remedy=remedy, subject=f"host {seen.asked}")
 
 

@@ -23,7 +23,7 @@ def lines(seen: Observation) -> Iterator[str]:
     """Yield the lines of the whole output."""
     found = [each for each in rows(seen) if not each.warning]
     yield _verdict(seen, found)
-    yield from (f"  - {text}" for text in _first(found))
+    yield from (f"  {text}" for text in _first(found, "- "))
     yield ""
     yield _line("Leader", seen.leader or "none")
     if seen.failure_code:
@@ -62,7 +62,7 @@ def _hidden(seen: Observation) -> Iterator[str]:
         yield f"the version of {seen.asked}, and details of its problems: needs agent:read"
 
 
-def _first(found: Sequence[ListedProblemJson]) -> Iterator[str]:
+def _first(found: Sequence[ListedProblemJson], mark: str = "") -> Iterator[str]:
     """Yield the texts of the first problems. A frequent code hides no other one."""
     counts, turns = Counter[str](), []
     for at, each in enumerate(found):
@@ -72,9 +72,10 @@ def _first(found: Sequence[ListedProblemJson]) -> Iterator[str]:
         each, since = found[at], ""
         if each.since:
             since = f" since {datetime.fromisoformat(each.since).astimezone():%b %d %H:%M}"
-        yield f"{each} [{each.code}{since}]"
+        yield f"{mark}{each} [{each.code}{since}]"
+        yield from (f"    {line}" for line in each.change_lines())
     if len(found) > PROBLEMS_MAX:
-        yield f"… and {len(found) - PROBLEMS_MAX} more; `raftreg status --json` lists them"
+        yield f"{mark}… and {len(found) - PROBLEMS_MAX} more; `raftreg status --json` lists them"
 
 
 def _parts(seen: Observation) -> Iterator[str]:
@@ -145,7 +146,10 @@ def shape(seen: Observation) -> dict[str, Any]:
         "ok": exit_code(seen) == 0,
         "problems": problems(seen),
         "warnings": warnings(seen),
-        "list": [msgspec.structs.asdict(each) for each in rows(seen)],
+        "list": [
+            msgspec.structs.asdict(each) | {"changes": [*map(msgspec.structs.asdict, each.changes)]}
+            for each in rows(seen)
+        ],
         "complete": seen.listing is not None and seen.listing.complete,
         "host_problems": [
             msgspec.structs.asdict(ProblemJson.of(each)) for each in seen.own_problems

@@ -128,7 +128,6 @@ class Reach:
     Attributes:
         of_entries: Results that depend only on the entries.
         leaking: Services that need TLS, and whose routing entries agents therefore ignore.
-        departed: By the name of a service in lower case, the host with which it was removed.
         counts_failing: A proxy on a live host is a caller even if its checks fail. It makes calls
             while it starts, and while its program is not ready.
     """
@@ -139,12 +138,11 @@ class Reach:
         datacenter: str,
         others: Mapping[str, Other],
         kept: Kept,
-        departed: Mapping[str, str] | None = None,
         *,
         counts_failing: bool = False,
     ) -> None:
         kept.use(state)
-        self.departed, self.counts_failing = departed or {}, counts_failing
+        self.counts_failing = counts_failing
         self.state, self.datacenter, self.others = state, datacenter, others
         self.routing = Routing(state.config, datacenter)
         self.leaking = self._leaking(kept.of_entries)

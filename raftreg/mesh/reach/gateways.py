@@ -63,17 +63,13 @@ def _of_edge(reach: Reach, name: str, entry: IngressGateway) -> Found:
         yield from _wrong_protocols(reach, name)
     elif entry.get("Listeners") and (rows or EDGE_MARK in entry.get("Meta", {})):
         # An edge goes on serving while only its agent is down.
-        state = (
-            "has no healthy instance, so its sites are probably"
-            if rows
-            else "does not run, so its sites are"
-        )
+        state = "has no healthy instance" if rows else "does not run, so its sites are offline"
         unit = "sudo systemctl enable --now raftreg-edge"
         start = unit if name == EDGE else command("edge run", name=[name])
         see = f"`{command('why', name)}` tells more. " if rows else ""
         yield Problem(
             "edge_down",
-            f"The edge {name!r} {state} offline.",
+            f"The edge {name!r} {state}.",
             f"{see}Start it on the host of the front proxy: `{start}`. If it is no longer used, "
             f"run `{command('config delete', INGRESS_GATEWAY, name)}`.",
             subject=f"service {name}",

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator
 from copy import copy
 from functools import partial
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,18 +22,11 @@ from raftreg.mesh.reach import texts
 from raftreg.mesh.reach.cuts import OF_DATACENTERS, Caller, Cut, Reach
 from raftreg.mesh.reach.endpoints import topics_endpoints
 from raftreg.mesh.reach.gateways import gateway_problems
-from raftreg.mesh.reach.paths import Routing
 from raftreg.mesh.reach.supply import Cause
-from raftreg.mesh.remedies import command
 from raftreg.mesh.stats.callers import Called
 from raftreg.model import ConfigEntry
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.runtime.steps import Steps
-
-#: Problems of one pass for which an undo is searched: each search copies the entries.
-_UNDOS_MAX: Final = 20
-#: A wrong name or filter in an entry has one of these causes.
-_OF_ENTRIES: Final = (Cause.UNREGISTERED, Cause.FILTER, Cause.NOT_JOINED)
 
 
 def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
@@ -51,9 +43,7 @@ def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
             key = fold(cut.upstream.service), cut.is_latent, cut.is_denial
             worst[key] = min(worst.get(key, cut), cut, key=partial(_may_be_unused, reach))
         yield None
-    for at, cut in enumerate(worst.values()):
-        undo = (yield from undo_command(reach, cut)) if at < _UNDOS_MAX else ""
-        yield _problem(reach, cut, undo)
+    yield from (_problem(reach, cut) for cut in worst.values())
     yield from gateway_problems(reach)
 
 
@@ -109,12 +99,9 @@ def _may_be_unused(reach: Reach, cut: Cut) -> bool:
     return (cut.path.is_routed or is_named or is_retired) and not _fails(cut)
 
 
-def _problem(reach: Reach, cut: Cut, undo: str) -> Problem:
+def _problem(reach: Reach, cut: Cut) -> Problem:
     is_unused = _may_be_unused(reach, cut)
-    fact, remedy = (
-        texts.fact(reach, cut, is_trial=is_unused),
-        texts.remedy(reach, cut, undo),
-    )
+    fact, remedy = texts.fact(reach, cut, is_trial=is_unused), texts.remedy(reach, cut)
     if cut.is_latent:
         found = Problem("datacenter_unusable", fact, remedy, warning=True)
     elif cut.is_denial:
@@ -173,35 +160,3 @@ def _entries(state: State, cut: Cut) -> Iterator[Key]:
     for service in dict.fromkeys((cut.upstream.service, cut.gaps[0].place.service)):
         for kind in CHAIN_KINDS:
             yield kind, state.config.spelling(kind, service)
-
-
-def undo_command(reach: Reach, cut: Cut) -> Steps[str]:
-    """Return the command that reverts the last change of an entry; "" if that ends no cut.
-
-    An entry that is older than the last change of the instances may be right, and is kept.
-    """
-    if cut.gaps[0].cause not in _OF_ENTRIES:
-        return ""
-    state = reach.state
-    known = (
-        state.config_history.versions(key, state.config.get(key)) for key in _entries(state, cut)
-    )
-    place = cut.gaps[0].place
-    changed = 0 if place.datacenter else state.catalog.last_change(topics_endpoints(place.service))
-    newer = (each[0] for each in known if each and each[0].revision > changed)
-    for last in sorted(newer, key=lambda each: -each.revision):
-        key = last.kind, last.name
-        if (paths := reach.of_entries.get((key, cut.upstream))) is None:
-            before = yield from before_revision(state, (key,), last.revision)
-            paths = Routing(before.config, reach.datacenter).paths(cut.upstream)
-            reach.of_entries[key, cut.upstream] = paths
-        left: list[Cut] = []
-        for path in paths:
-            left += yield from reach.cuts_of(cut.upstream, path, ())
-        if not paths or left:
-            continue
-        if last.is_first:
-            return command("config delete", *key)
-        if former := _former(state, key, last.revision):
-            return command("config restore", *key, str(former.revision))
-    return ""

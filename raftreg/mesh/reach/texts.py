@@ -9,6 +9,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, SERVICE_RESOLVER
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
+from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.mesh.advice import STRICT_TEXT
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
@@ -82,11 +83,10 @@ def rate(per_s: float, label: str = "") -> str:
     return f" ({label}{count:{',.0f' if count >= 10 else '.2g'}} a {unit})" if per_s else ""
 
 
-def remedy(reach: Reach, cut: Cut, undo: str) -> str:
-    """Return the next steps. `undo` is a command that reverts the wrong entry, or ""."""
+def remedy(reach: Reach, cut: Cut) -> str:
+    """Return the next steps."""
     gaps = (cut.gaps[0], *(gap for gap in cut.gaps[1:_NAMED_MAX] if gap.cause in OF_DATACENTERS))
-    steps = " ".join(dict.fromkeys(_step(reach, cut, gap) for gap in gaps))
-    return f"{steps} To undo the last change of the entry: `{undo}`." if undo else steps
+    return " ".join(dict.fromkeys(_step(reach, cut, gap) for gap in gaps))
 
 
 def reads(cut: Cut) -> Iterator[Read]:
@@ -156,8 +156,10 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
     text = _FACTS[gap.cause].format_map(_words(reach, gap))
     if gap.place.datacenter:  # its rows are untrusted
         return text
-    if host := _departed(reach, gap):
-        return f"{text}, since its host {host} has left: its agent was stopped, or it was removed"
+    if gap.place == cut.path.places[0] and fold(gap.place.service) != fold(cut.upstream.service):
+        entries, name = reach.state.config, cut.upstream.service
+        if kind := next((it for it in CHAIN_KINDS if entries.of_service(it, name)), ""):
+            text += f"; the {kind} of {name} leads there"
     if gap.check is not None:
         return f"{text} ({_failure(reach, gap.check)})"
     if gap.cause is Cause.INTENTION:
@@ -166,13 +168,6 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
         pairs = dict.fromkeys(f"{each.caller} => {each.destination}" for each in found if each)
         return f"{text} ({', '.join(pairs)})" if pairs else text
     return f"{text}, and {STRICT_TEXT}" if gap.cause is Cause.NO_SIDECAR else text
-
-
-def _departed(reach: Reach, gap: Gap) -> str:
-    """Return the host that has taken the last instance with it, and is still away; "" if none."""
-    is_missing = gap.cause is Cause.UNREGISTERED and not gap.place.datacenter
-    host = reach.departed.get(fold(gap.place.service), "") if is_missing else ""
-    return "" if host in reach.state.catalog.nodes else host
 
 
 def _failure(reach: Reach, check: Check) -> str:
@@ -217,9 +212,7 @@ def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
     if check is not None and is_maintenance(check.check_id) and not other:
         instance = [check.service_id] if check.service_id else []
         return f"On {check.node}, run `{command('maint --disable', service=instance)}`."
-    host = _departed(reach, gap)
     text = _REMEDIES[gap.cause].format_map(_words(reach, gap))
-    text = f"Start the agent of {host}, or {service} on another host." if host else text
     if gap.cause is Cause.NO_SIDECAR and not other:
         row = next(reach.state.catalog.iter_instances(service), None)
         if row is not None and reach.state.catalog.check(row.node, SERF_HEALTH) is None:

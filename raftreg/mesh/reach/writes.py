@@ -11,7 +11,6 @@ from raftreg.core.config.entry_table import CHAIN_KINDS, Key
 from raftreg.core.datacenters.directory import LOCAL
 from raftreg.mesh.reach import texts
 from raftreg.mesh.reach.cuts import Caller, Cut, Reach
-from raftreg.mesh.reach.problems import undo_command
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Read
 from raftreg.runtime.steps import Steps
@@ -138,8 +137,7 @@ def _described(
         line = texts.fact(after, cut, is_trial=is_trial, per_s=per_s)
         # The remedy of a denial is an intention, which the tried write would replace.
         if not (is_trial and cut.is_denial) and all(map(shows, texts.remedy_reads(after, cut))):
-            undo = "" if is_trial else (yield from undo_command(after, cut))
-            line = f"{line} {texts.remedy(after, cut, undo)}".rstrip()
+            line = f"{line} {texts.remedy(after, cut)}".rstrip()
         warnings[line] = None
         if is_harm:
             harms[line] = None

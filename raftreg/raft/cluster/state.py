@@ -48,6 +48,7 @@ _STARTING_S = 60.0
 #: A healthy majority elects a leader long before this.
 _NO_LEADER_LOGGED_S = 3.0
 PEERS_MAX = 64
+#: Only for evidence that data are gone: a recovery loses the writes that the survivor lacks.
 _RECOVERY = (
     "if the majority is lost for good, use `raftreg operator recover` on a survivor, or "
     "`--restore` with a backup (docs/operations/recovery.md)"
@@ -417,8 +418,13 @@ class Cluster:
 
     def _why_no_cluster(self) -> str:
         """Return what this server waits for before it belongs to a cluster."""
-        if any(hello.get("member") for hello in self._transport.hellos().values()):
-            return f"{self._waiting_for}; {_RECOVERY}"
+        if members := [peer for peer, it in self._transport.hellos().items() if it.get("member")]:
+            if any(map(self._transport.is_reached_by, members)):
+                return self._waiting_for
+            return (
+                f"{self._waiting_for}; this server reaches the members, but none of them reaches "
+                f"its Raft port {self._node.server.address}: open that port to them"
+            )
         addresses = ", ".join(map(str, self._transport.unanswered_seeds()))
         return (
             f"{self._waiting_for}; no connection to {addresses}" if addresses else self._waiting_for
@@ -490,5 +496,5 @@ class LeaderLog:
                 "no_leader",
                 reason=why() or "no election has succeeded",
                 consequence="writes fail, and only stale reads are answered",
-                remedy=f"start the missing servers, or check the network between them; {_RECOVERY}",
+                remedy="start the missing servers, or check the network between them",
             )

@@ -293,6 +293,10 @@ class PeerTransport:
         """Return whether messages can be sent to a peer."""
         return peer_id in self._outbound
 
+    def is_reached_by(self, peer_id: str) -> bool:
+        """Return whether a peer has an open connection to this server's port."""
+        return peer_id in self._inbound
+
     def hellos(self) -> dict[str, dict[str, Any]]:
         """Return the last hello of each peer with an open connection in either direction, by id."""
         return {

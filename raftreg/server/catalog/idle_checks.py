@@ -5,6 +5,7 @@ from typing import Final
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.outside_services import listed_services
+from raftreg.mesh.reach.texts import outside_remedy
 from raftreg.mesh.remedies import command
 from raftreg.model import EXTERNAL_META, OUTSIDE_NODE_PREFIX, SERF_HEALTH, Check, Node
 from raftreg.problems import SETTLE_S, Found, Problem
@@ -60,20 +61,23 @@ def _problem(node: Node, row: Check, *, is_off: bool, is_listed: bool) -> Proble
     is_certain = is_off and is_external(node)
     if definition is None or (definition.kind is CheckKind.TTL and not is_certain):
         return None
-    if is_certain:
+    service = row.service_name
+    is_outside = is_listed or node.name == OUTSIDE_NODE_PREFIX + service
+    if is_outside and not is_listed:
+        why, remedy = "the entry external does not list it", outside_remedy(service)
+    elif is_certain:
         why, remedy = "external_checks.enabled is off", _ENABLE
     elif is_listed and is_external(node):
         why = "a server has reached external_checks.checks_max"
         remedy = "Raise that limit in the settings of the servers."
     elif is_external(node):
-        why = "a server lacks external_checks.enabled, or has reached external_checks.checks_max"
-        remedy = _ENABLE
+        why = "no server has taken it up"
+        remedy = f"Check external_checks.checks_max. {_ENABLE}"
     else:
         why = "its host has no agent, and is not marked as external"
         remedy = f'Register the host with "NodeMeta": {{"{EXTERNAL_META}": "true"}}.'
         remedy += f" {_ENABLE}" if is_off else ""
-    service = row.service_name
-    if service and not is_listed:
+    if service and not is_outside:
         remedy += (
             f" Or replace it by an outside service: `{command('external add', service, 'URL')}`."
         )

@@ -15,22 +15,17 @@ from raftreg.server.cluster.members import Member, fullest_store, state
 
 #: A sync or a round trip is slow from this time on.
 SLOW_S: Final = 0.4
-RECOVERY_REMEDY: Final = (
-    "A missing server may only be unreachable, so check the network first. "
-    "Only if a majority is lost for good, stop a surviving server and run `sudo raftreg operator "
-    "recover` there. Without a survivor, use `sudo raftreg init --restore FILE` or `raftreg server "
-    "--restore FILE`. See docs/operations/recovery.md."
+MISSING_REMEDY: Final = "Start the missing servers, and check the network between them."
+#: A server that is only unreachable may have writes that a recovery would lose.
+RECOVERY_HINT: Final = "If they can't return, read docs/operations/recovery.md."
+_RECOVERY: Final = (
+    "The majority has lost its data. If their old data directories are gone, stop a surviving "
+    "server and run `sudo raftreg operator recover` there: see docs/operations/recovery.md."
 )
-#: Cause and remedy, by `Member.dial_failure`.
+#: Observation and remedy, by `Member.dial_failure`.
 _OF_DIALS: Final = {
-    "refused": (
-        ": {} refuses connections, so its process does not run, or a firewall rejects them",
-        "Read its log, and start it.",
-    ),
-    "unreachable": (
-        ": {} does not answer, so a firewall drops the packets, its host is down, or it hangs",
-        "Open that port, repair the network or the host, or restart the process.",
-    ),
+    "refused": (": {} refuses connections", "Read its log, and start it."),
+    "unreachable": (": {} does not answer", "Check its host, and that this port is open."),
 }
 
 
@@ -40,7 +35,7 @@ def server_problems(servers: Sequence[Member], asked: str) -> Iterator[Problem]:
     alive, needed = sum(server.alive for server in voters), len(voters) // 2 + 1
     has_leader = any(server.leader for server in servers)
     if not has_leader:
-        yield _no_leader(asked, alive, len(voters))
+        yield _no_leader(asked, alive, voters)
     for server in servers:
         if not server.alive:
             yield _missing(server, has_leader=has_leader, is_last=server.voter and alive == needed)
@@ -70,19 +65,18 @@ def without_a_spare(servers: Sequence[Member]) -> Iterator[Problem]:
         )
 
 
-def _no_leader(asked: str, alive: int, voters: int) -> Problem:
-    needed = voters // 2 + 1
+def _no_leader(asked: str, alive: int, voters: Sequence[Member]) -> Problem:
+    needed = len(voters) // 2 + 1
     if alive >= needed:
-        fact = (
-            f"{asked} knows no leader, although enough servers are alive: an election is in "
-            "progress, or this server was removed from the cluster."
-        )
+        fact = f"{asked} knows no leader, although enough servers are alive."
         return Problem("no_leader", fact, "Ask again, or ask another server.", settles=True)
     fact = (
-        f"There is no leader: changes are refused. {alive} of {voters} servers "
+        f"There is no leader: changes are refused. {alive} of {len(voters)} servers "
         f"{'is' if alive == 1 else 'are'} alive, {needed} are needed."
     )
-    return Problem("servers_missing", fact, RECOVERY_REMEDY)
+    is_lost = sum(server.alive or not server.replacement_at for server in voters) < needed
+    remedy = _RECOVERY if is_lost else f"{MISSING_REMEDY} {RECOVERY_HINT}"
+    return Problem("servers_missing", fact, remedy)
 
 
 def _missing(server: Member, *, has_leader: bool, is_last: bool) -> Problem:

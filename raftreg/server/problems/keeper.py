@@ -20,6 +20,7 @@ from raftreg.runtime.steps import Steps
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.context import Context
 from raftreg.server.handlers import frozen_state
+from raftreg.server.problems.evidence import Evidence
 from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of
 from raftreg.server.problems.rule import Moment, Rule
 
@@ -60,12 +61,17 @@ class ProblemKeeper(Collector):
         context: The parts of the server.
         own: The problems of this process.
         rules: Returns the rules for the cluster, in the order of the list.
+        evidence: Finds the changes before each problem.
     """
 
     def __init__(
-        self, context: Context, own: Problems, rules: Callable[[], Sequence[Rule]]
+        self,
+        context: Context,
+        own: Problems,
+        rules: Callable[[], Sequence[Rule]],
+        evidence: Evidence,
     ) -> None:
-        self._context, self._own, self._rules = context, own, rules
+        self._context, self._own, self._rules, self._evidence = context, own, rules, evidence
         self._now = context.clock.monotonic
         self._ledger = Ledger((), 0.0, 0.0)
         #: Result of the last pass; None unless this server leads, and has made one.
@@ -135,6 +141,7 @@ class ProblemKeeper(Collector):
 
     def _term_changed(self) -> None:
         self._entries = None
+        self._evidence.inherit(self._known())
         self._ledger = Ledger(self._known(), self._now(), MISSED_MAX * self._repeat_s)
 
     async def _take(self, report: _HostReport) -> Receipt:
@@ -151,10 +158,14 @@ class ProblemKeeper(Collector):
                 await asyncio.sleep(rest_s - (self._now() - self._finished_s))
                 self._begun, began_s = self._begun + 1, self._now()
                 await self._take(self._own_report())
-                self._entries = await finish(self._pass())
+                self._entries = entries = await finish(self._pass())
                 self._finished, self._finished_s = self._begun, self._now()
                 self._pass_s = self._finished_s - began_s
-        return await finish(first_of(self._entries, query.subject))
+                await self._evidence.look_up(entries)
+            else:
+                entries = self._entries
+        found = await finish(first_of(entries, query.subject))
+        return Listing(tuple(map(self._evidence.added_to, found.entries)), found.omitted)
 
     def _pass(self) -> Steps[list[Entry]]:
         """Run all rules. A rule that raises becomes a problem itself, and stops no other one."""

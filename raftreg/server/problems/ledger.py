@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from raftreg.core.history.records import Record
 from raftreg.problems import LOOK_EVERY_S, SETTLE_S, Problem
 from raftreg.problems.json import Report
 from raftreg.runtime.steps import Steps
@@ -35,6 +36,7 @@ class Entry(msgspec.Struct, frozen=True):
         from_memory: See `Rule`.
         since_ms: Unix time at which it was first found.
         age_s: Time since then, by clocks that do not jump.
+        changes: Changes just before `since_ms` that concern it.
     """
 
     problem: Problem
@@ -42,6 +44,7 @@ class Entry(msgspec.Struct, frozen=True):
     from_memory: bool = False
     since_ms: int = 0
     age_s: float = 0.0
+    changes: tuple[Record, ...] = ()
 
     @property
     def key(self) -> Key:

@@ -10,7 +10,7 @@ from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.decoding import JsonDecoder
 from raftreg.durations import timestamp
 from raftreg.errors import InvalidRequest
-from raftreg.http.access.permissions import BY_HANDLER, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Authorization, authorization_of
 from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
@@ -30,6 +30,7 @@ from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.problems.keeper import ProblemKeeper
 from raftreg.server.problems.ledger import Entry, Listing
+from raftreg.server.problems.shown_changes import shown_changes
 
 _REPORT_BYTES_MAX: Final = 128 << 10
 _HOST_CHARS_MAX: Final = 256
@@ -53,7 +54,7 @@ class ProblemRoutes(Endpoints):
         answer=ProblemListJson,
     )
     async def problems(self, request: web.Request) -> Reply:
-        """Lists the current problems of the cluster, with remedies.
+        """Lists the current problems of the cluster, with remedies and the changes before them.
 
         Not in Consul. Needs a leader. A caller gets the problems of the objects that it may read.
         With `operator` read and the whole catalog, it also gets the codes of all others.
@@ -63,7 +64,7 @@ class ProblemRoutes(Endpoints):
         fresh = reading.options.consistency is not Consistency.STALE
         listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
         reading.check()
-        return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access.rights)))
+        return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access)))
 
     @internal_route(f"PUT {REPORT_PATH}", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
@@ -85,22 +86,25 @@ def may_read(rights: Rights, read: Read) -> bool:
     return (rights.allows if name else rights.allows_below)(Resource(resource), name, Level.READ)
 
 
-def shown(listing: Listing, rights: Rights) -> ProblemListJson:
+def shown(listing: Listing, access: Authorization) -> ProblemListJson:
     """Return the list for a reader. Whether it is complete depends on the rights alone."""
-    is_complete = rights.reads_catalog and may_read(rights, OPERATOR)
-    rows = tuple(_rows(listing, rights, is_complete=is_complete))
+    is_complete = access.rights.reads_catalog and may_read(access.rights, OPERATOR)
+    rows = tuple(_rows(listing, access, is_complete=is_complete))
     return ProblemListJson(is_complete, listing.omitted if is_complete else 0, rows)
 
 
-def _rows(listing: Listing, rights: Rights, *, is_complete: bool) -> Iterator[ListedProblemJson]:
+def _rows(
+    listing: Listing, access: Authorization, *, is_complete: bool
+) -> Iterator[ListedProblemJson]:
     for entry in listing.entries:
-        lacking = [read for read in entry.problem.reads if not may_read(rights, read)]
+        lacking = [read for read in entry.problem.reads if not may_read(access.rights, read)]
         if entry.is_listed and (is_complete or not lacking or _lacks_only_peers(entry, lacking)):
             yield problem_json(
                 _without_texts(entry.problem, lacking[0][0]) if lacking else entry.problem,
                 host=entry.host,
                 since=timestamp(entry.since_ms),
                 settling=not entry.is_lasting,
+                changes=() if lacking else tuple(shown_changes(entry.changes, access)),
             )
 
 

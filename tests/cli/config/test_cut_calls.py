@@ -36,10 +36,11 @@ def services(dev):
 
 @pytest.fixture
 def mend(dev, raftreg_here):
-    def run(text):
+    def run(text, *, goes_back=False):
         status = raftreg_here("status")
         assert (status.code != 0, text in status.out) == (True, True), status.out
-        remedy = re.findall("`([^`]+)`", status.out.partition(text)[2])[-1]
+        rest = status.out.partition(text)[2].partition("To go back: " if goes_back else "\n")
+        remedy = re.findall("`([^`]+)`", rest[2].splitlines()[0] if goes_back else rest[0])[-1]
         env = dev.environment() | {"PATH": str(Path(sys.executable).parent)}
         done = subprocess.run(["/bin/sh", "-c", remedy], env=env, capture_output=True, check=False)
         assert (done.returncode, done.stderr) == (0, b"")
@@ -67,7 +68,7 @@ def test_an_entry(raftreg_here, mend, entry, service, cause):
     assert (ran.code, ran.err.count("\n"), cause in ran.err) == (0, 1, True)
     again = json.dumps(entry | {"Meta": {"a": "b"}}).encode()
     assert "\n! " not in raftreg_here("config", "write", "-", "--check", stdin=again).out
-    mend(cause)
+    mend(cause, goes_back=entry is EMPTY_SUBSET)
 
 
 def test_intentions_and_their_entry(raftreg_here, mend):

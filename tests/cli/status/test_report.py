@@ -9,7 +9,7 @@ from raftreg.problems import Problem
 from raftreg.problems.json import ListedProblemJson, ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
-from raftreg.server.cluster.problems import RECOVERY_REMEDY
+from raftreg.server.cluster.problems import MISSING_REMEDY, RECOVERY_HINT
 from raftreg.server.limits.usage import StoreUsage
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code, problems
@@ -112,8 +112,9 @@ def test_without_a_leader_the_missing_servers_are_counted() -> None:
     seen = _with(servers=(alone, _DEAD, _server(name="b", address="", alive=False)))
     assert problems(seen)[0] == (
         "There is no leader: changes are refused. 1 of 3 servers is alive, 2 are needed. "
-        + RECOVERY_REMEDY
+        f"{MISSING_REMEDY} {RECOVERY_HINT}"
     )
+    assert "operator recover" not in "".join(lines(seen))
     assert exit_code(seen) == 6
 
 
@@ -140,7 +141,7 @@ def test_a_removed_server_does_not_judge_the_cluster() -> None:
     assert "c is not a member of the cluster" in problems(seen)[0]
     servers = tuple(_server(name, address="") for name in ("a", "b", "c"))
     (problem,) = problems(_with(asked="c", is_server=True, servers=servers))
-    assert "removed" in problem
+    assert "c knows no leader" in problem
 
 
 def test_warnings_and_maintenance_are_shown_and_no_problem() -> None:
@@ -180,7 +181,7 @@ def test_a_lost_majority_points_to_the_recovery_if_the_token_can_not_be_checked(
     """The server then tells only its own problem."""
     missing = Problem("servers_missing", "There is no leader.", "Start the missing servers.")
     seen = Observation(asked="a", is_server=True, own_problems=(missing,), failure_code=6)
-    assert problems(seen) == [f"{missing} {RECOVERY_REMEDY}"]
+    assert problems(seen) == [f"{missing} {RECOVERY_HINT}"]
 
 
 def test_old_data_are_a_problem() -> None:

@@ -153,27 +153,16 @@ def test_an_empty_subset_counts_if_it_gets_calls_and_has_no_failover(rig):
         shares = {"v1": 100 - percent, "v2": percent}
         splits = [{"Weight": share, "ServiceSubset": name} for name, share in shares.items()]
         rig.configure("service-splitter", "api", Splits=splits)
-        return rig.state.index
 
     rig.configure("service-resolver", "api", Subsets=SUBSETS)
-    good = split(0)
+    split(0)
     assert rig.problems() == []
     split(10)
     (found,) = rig.problems()
     assert found.fact.startswith("10 % of the calls from web to api fail: subset v2 of api is")
-    assert f"`raftreg config restore service-splitter api {good}`" in found.remedy
     failover = {"v2": {"ServiceSubset": "v1"}}
     rig.configure("service-resolver", "api", Subsets=SUBSETS, Failover=failover)
     assert rig.problems() == []
-    rig.run(Deregister(node="n1"))
-    assert "undo" not in rig.problems()[0].remedy
-
-
-def test_an_entry_that_worked_is_not_undone(rig):
-    rig.host("n2", instance(2, meta={"version": "v2"}))
-    rig.configure("service-resolver", "api", Subsets=SUBSETS, DefaultSubset="v1")
-    rig.run(Deregister(node="n1"))
-    assert "undo" not in rig.problems()[0].remedy
 
 
 def test_a_retired_service_is_a_warning_until_a_declared_caller_fails(rig):

@@ -169,8 +169,19 @@ async def test_empty_replacements_of_a_lost_majority_point_to_the_recovery(tmp_p
             NoLeader, match=r"without data, and can't vote: b, c; .* operator recover"
         ):
             await a.read_index(0.01)
-        with pytest.raises(NoLeader, match=r"a cluster exists.* operator recover"):
+        with pytest.raises(NoLeader, match="a cluster exists"):
             await cluster.replicas["b"].read_index(0.01)
+
+
+async def test_a_new_server_that_nobody_reaches_names_its_port(tmp_path: Path) -> None:
+    """It reaches the others, as behind a firewall for incoming connections."""
+    async with cluster_in(tmp_path, transport=_STEADY) as cluster:
+        await cluster.begin("a")
+        cluster.place("b")
+        new = await cluster.start("b", advertise_host="127.0.0.99")
+        port = f"its Raft port 127.0.0.99:{cluster.hosts['b'][1]}"
+        await eventually(lambda: port in new.status().why_no_leader)
+        assert "recover" not in new.status().why_no_leader
 
 
 async def test_a_first_server_names_the_addresses_that_do_not_answer(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ async def test_the_printed_setting_ends_the_problem(api):
     assert found(api, enabled=False) == []
 
 
-@pytest.mark.parametrize(("meta", "words"), [(EXTERNAL, "a server lacks"), ({}, "NodeMeta")])
+@pytest.mark.parametrize(("meta", "words"), [(EXTERNAL, "no server has taken"), ({}, "NodeMeta")])
 async def test_a_check_without_output_is_listed_after_its_interval(api, meta, words):
     await api.register("rds", "db", NodeMeta=meta, Check=CHECK)
     (problem,) = found(api, enabled=True)

@@ -160,6 +160,6 @@ def test_a_stopped_agent_and_a_silent_sidecar_are_named(world):
     world.request(caller, "PUT", "agent/service/register", sidecar)
     called.terminate()
     world.run(30)
-    assert "its host a2 has left" in listed(world)[0]["Fact"]
+    assert "no instance of db is registered" in listed(world)[0]["Fact"]
     world.run(15)
     assert names(world) == [("sidecar_silent", "service web")]

@@ -52,13 +52,22 @@ export function Problems({ rows, doubt }) {
   </div>`;
 }
 
-function Problem({ Subject, Host, Since, Fact, Remedy, Warning, Settling }) {
+const withCommands = (text) => text.split(COMMAND).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+
+function Change({ Time, Text, By, Values, Undo }) {
+  return html`<p>Before it, at <time datetime=${Time}>${moment(Time)}</time>: ${Text}${By && `, by ${By}`}</p>
+    ${Values.map((line) => html`<p><code>${line}</code></p>`)}
+    ${Undo && html`<p class="quiet">To go back: ${withCommands(Undo)}</p>`}`;
+}
+
+function Problem({ Subject, Host, Since, Fact, Remedy, Warning, Settling, Changes = [] }) {
   const [kind] = Subject.split(" ");
   const href = VIEWS.has(kind) && path`#/${VIEWS.get(kind)}/${Subject.slice(kind.length + 1)}`;
   return html`<li class="check"><${Mark} status=${Settling ? "unknown" : Warning ? "warning" : "critical"} /><div>
     <p><strong>${href ? html`<a href=${href}>${Subject}</a>` : Subject}</strong>${" "}
       <small class="quiet">${Warning && "warning "}since <time datetime=${Since}>${moment(Since)}</time>${Host && `, reported by ${Host}`}</small></p>
     <p>${Fact}</p>
-    <p class="quiet">${Remedy.split(COMMAND).map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</p>
+    <p class="quiet">${withCommands(Remedy)}</p>
+    ${Changes.map((change) => html`<${Change} ...${change} />`)}
   </div></li>`;
 }
