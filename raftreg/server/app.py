@@ -114,7 +114,7 @@ class RegistryServer:
         self.coordinates = coordinates.setup(context, parts)
         events.setup(context, parts)
         limits.setup(context, parts)
-        self.problems = problems.setup(context, parts)
+        self.problems = problems.setup(context, parts, self.history)
         metrics.setup(context, parts)
         ui.setup(context, parts)
         parts.add_routes(process.routes)

@@ -36,6 +36,7 @@ NOT_VISITED = {
     "it only selects a log line, or advice of `doctor`": """
         tls.reloading.* *.BACKUP_AFTER_S mesh.chaos.findings.* *.dates.CHECK_EVERY_S""",
     "it only selects when a command asks": "commands.hosts._MAY_RETURN_S",
+    "it only selects records of the history; see tests/server/problems": "*.recent.LATE_MS",
     "renewals are not stored, so a new leader must give a full term": "Session.ttl_s",
     "seconds; see tests/sim/whole/test_cluster_time.py": "Session.lock_delay_s Table.LOCK_DELAYS",
     "it needs traffic, and is in the stored record; see tests/server/rollout": """

@@ -57,3 +57,4 @@ def problem_lines(problems: Iterable[ListedProblemJson]) -> Iterator[str]:
             text = re.sub(r" Run `raftreg why [^`]*`\.", "", str(each))
             since = reading.shown(datetime.fromisoformat(each.since))
             yield f"{'Warning' if each.warning else 'Problem'} since {since}: {text}"
+        yield from (f"  {line}" for line in each.change_lines())

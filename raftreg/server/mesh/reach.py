@@ -24,7 +24,6 @@ from raftreg.problems import Found
 from raftreg.runtime.slices import finish, listed
 from raftreg.runtime.steps import Steps
 from raftreg.server.access.permissions import entry_permission
-from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.context import Context
 from raftreg.server.datacenters.remotes import Remotes
@@ -47,7 +46,7 @@ class MeshReach:
 
     def __init__(self, context: Context, records: CallRecords, remotes: Remotes) -> None:
         self._context, self._records, self._remotes = context, records, remotes
-        self._kept, self._departures = Kept(), Departures(context.machine)
+        self._kept = Kept()
         self._kept_since_s = context.clock.monotonic()
         context.leader.handle(_CALLERS, lambda _: finish(listed(records.callers())))
 
@@ -118,8 +117,8 @@ class MeshReach:
             name: Other(None if each.copy.age_s is None else each.copy.catalog, each.copy.granted)
             for name, each in self._remotes.by_name.items()
         }
-        datacenter, departed = self._context.settings.datacenter, self._departures.hosts
-        return Reach(state, datacenter, others, kept, departed, counts_failing=counts_failing)
+        datacenter = self._context.settings.datacenter
+        return Reach(state, datacenter, others, kept, counts_failing=counts_failing)
 
 
 def owner_warnings(before: State, after: State, keys: Collection[Key], rights: Rights) -> list[str]:
