@@ -181,8 +181,8 @@ class RegistryClient(Requester):
     ) -> T:
         """Run `work(lock)` while this client holds a lock, until it returns; return its result.
 
-        The work is cancelled when the lock is lost. Then, or after it has failed by an outage of
-        the registry, the client campaigns and runs it again. Its other errors end the loop.
+        The work is cancelled when the lock is lost or the host is drained. Then, or after it has
+        failed by an outage, the client campaigns and runs it again. Its other errors end the loop.
 
         Raises:
             Forbidden: The token may not read the key at the start. Later refusals are logged.
@@ -193,7 +193,7 @@ class RegistryClient(Requester):
         campaign = Campaign(self, key, options)
         while True:
             with surviving(key):
-                async with campaign.elected() as lock:
+                async with campaign.elected() as lock, lock.until_drained():
                     return await work(lock)
 
     def settings[T](self, prefix: str, kind: type[T]) -> AbstractAsyncContextManager[Live[T]]:

@@ -5,6 +5,8 @@ import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 
+from msgspec.structs import replace
+
 from raftreg.client.failures import transient
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
@@ -20,7 +22,9 @@ class Campaign:
     def __init__(self, client: Requester, key: str, options: LockOptions | None) -> None:
         self._client = client
         self._key = key
-        self._options = options or LockOptions()
+        options = options or LockOptions()
+        self.hands_over = options.hand_over is not False
+        self._options = replace(options, hand_over=self.hands_over)
         self._terms = 0
         self._last: Lock | None = None
 

@@ -8,15 +8,19 @@ A session can end right after a renewal, by a check, a request or a restore, and
 cut off does not see that. So the session's lock delay covers the whole time for which the holder
 trusts a renewal, and its time to stop (`Timing`).
 
+Each renewal also tells whether the session's host is drained. That is a request, not a loss: the
+session is renewed until the block has ended, and the release then has no lock delay.
+
 No lock service can stop a paused holder in time (M. Kleppmann, "How to do distributed locking",
 2016). The resource that the lock protects can check `fencing_token` instead.
 """
 
 import asyncio
+import logging
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import aclosing, asynccontextmanager
 from types import TracebackType
 from typing import Self
 
@@ -26,7 +30,7 @@ from raftreg.client.failures import transient
 from raftreg.client.kv import KVAPI
 from raftreg.client.requester import Requester
 from raftreg.client.retry import Backoff
-from raftreg.client.sessions import SessionAPI
+from raftreg.client.sessions import SessionAPI, renewal
 from raftreg.errors import Conflict, LockLost, RaftregError
 from raftreg.model import LOCK_DELAY_S_MAX, SessionBehavior
 
@@ -41,6 +45,18 @@ _LOCK_DELAY_BACKOFF = Backoff(first_s=0.2, max_s=1.0)
 _MARGIN = 1.1
 #: A long grace shortens the trust in a renewal to no less than this, the shortest usual TTL.
 _TRUST_S_MIN = 10.0
+#: Longest time between renewals, which is also the time to notice a drain.
+_RENEWAL_S_MAX = 10.0
+_DRAINED = "the host of its session is in maintenance"
+
+_log = logging.getLogger(__name__)
+
+
+class HandedOver(LockLost):
+    """The work under a lock has ended early, because its host is drained."""
+
+    def __init__(self, description: str) -> None:
+        super().__init__(f"{description} is handed over: {_DRAINED}")
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,6 +77,8 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
         flags: Flags of the key; a key with other flags is not locked.
         monitor_patience_s: Seconds for which the watch of the key may fail before the lock counts
             as lost; None: as long as the session is renewed.
+        hand_over: Take no lock while the session's host is drained; `lead` also ends its work
+            then. None: True for `lead`, otherwise False.
     """
 
     value: bytes = b""
@@ -74,6 +92,7 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[str, ...] | None = None
     flags: int = LOCK_FLAGS
     monitor_patience_s: float | None = None
+    hand_over: bool | None = None
 
 
 class Timing(msgspec.Struct, frozen=True):
@@ -112,6 +131,7 @@ class BaseLock(ABC):
         session: Id of the session that holds the lock; "" before.
         fencing_token: Registry index at which the lock was acquired; grows from holder to holder.
         lost: True once the lock or its session was lost.
+        draining: True while the session's host is drained: the holder should finish soon.
         timing: The times that follow from the options.
     """
 
@@ -123,8 +143,9 @@ class BaseLock(ABC):
         self._options = options
         self._group = asyncio.TaskGroup()
         self._guards: list[asyncio.Task[None]] = []
+        self._on_renewal: Callable[[], None] = lambda: None
         self.timing = Timing.of(options)
-        self.lost = False
+        self.lost = self.draining = False
         self.session = ""
         self.fencing_token = 0
 
@@ -134,6 +155,9 @@ class BaseLock(ABC):
 
         Returns:
             False if another client was faster; the caller tries again.
+
+        Raises:
+            HandedOver: The host is drained.
         """
 
     @abstractmethod
@@ -195,6 +219,31 @@ class BaseLock(ABC):
         finally:
             await self._clean_up()
 
+    @asynccontextmanager
+    async def until_drained(self, after_s: float = 0.0) -> AsyncIterator[None]:
+        """Cancel a block when the host has been drained for `after_s`, if `hand_over` is set.
+
+        The lock stays held, so the block may take its time to stop. It then raises `HandedOver`.
+        """
+        limit, now = asyncio.timeout(None), asyncio.get_running_loop().time
+
+        def follow() -> None:
+            if self._options.hand_over and not limit.expired():
+                limit.reschedule((limit.when() or now() + after_s) if self.draining else None)
+
+        try:
+            async with limit:
+                self._on_renewal = follow
+                follow()
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        finally:
+            self._on_renewal = lambda: None
+        if limit.expired():
+            raise HandedOver(self._description)
+
     def _guard(self, guard: Coroutine[None, None, None]) -> None:
         """Run a coroutine that cancels the body when it raises an error."""
         self._guards.append(self._group.create_task(guard))
@@ -214,20 +263,44 @@ class BaseLock(ABC):
                     await asyncio.sleep(pause_s)
                     round_number += 1
         except TimeoutError:
-            waited_s = self._options.wait_s
-            raise Conflict(f"{self._description} was not free within {waited_s:g} s") from None
+            text = f"{self._description} was not free within {self._options.wait_s:g} s"
+            is_barred = self.draining and self._options.hand_over
+            raise Conflict(f"{text}: {_DRAINED}" if is_barred else text) from None
 
     async def _try_acquire_once(self) -> bool:
         """Try to acquire the lock; False if it is not free, or no server could be reached."""
         try:
-            return await self._try_acquire()
+            try:
+                return await self._try_acquire()
+            except HandedOver:
+                await self._wait_out_drain()
         except RaftregError as error:
-            if not transient(error):
+            if not transient(error):  # else `_keep_session` ends the wait if the outage lasts
                 raise
-            return False  # `_keep_session` ends the wait when no server can be reached
+        return False
+
+    async def _refuse_if_drained(self) -> None:
+        """Raise `HandedOver` if the lock must not be taken now. The last renewal may be too old."""
+        if self._options.hand_over and await self._renew() and self.draining:
+            raise HandedOver(self._description)
+
+    async def _wait_out_drain(self) -> None:
+        """Stop contending until the drain has ended. Raises `Conflict` if `wait_s` is 0."""
+        if self._options.wait_s == 0:
+            raise Conflict(f"{self._description} is not taken: {_DRAINED}")
+        await self._release()
+        _log.warning("%s waits until the maintenance of its host ends", self._description)
+        while self.draining:  # noqa: ASYNC110 - it changes only by renewals
+            await asyncio.sleep(_LOCK_DELAY_BACKOFF.first_s)
+
+    async def _renew(self, deadline_s: float | None = None) -> bool:
+        """Renew the session and update `draining`; False if the session has ended."""
+        found, self.draining = await renewal(self._client, self.session, deadline_s)
+        self._on_renewal()
+        return found is not None
 
     async def _keep_session(self, renewed_at: float) -> None:
-        """Renew the session three times in `timing.trust_s`, until it is lost.
+        """Renew the session at least three times in `timing.trust_s`, until it is lost.
 
         Args:
             renewed_at: Monotonic time at which the session's creation was sent.
@@ -236,7 +309,8 @@ class BaseLock(ABC):
             LockLost: The session has ended, or could not be renewed in time.
         """
         trust_s, now = self.timing.trust_s, self._client.clock.monotonic
-        due_at = renewed_at + trust_s / 3
+        period_s = min(trust_s / 3, _RENEWAL_S_MAX)
+        due_at = renewed_at + period_s
         while True:
             await asyncio.sleep(min(due_at, renewed_at + trust_s) - now())
             sent_at = now()
@@ -244,13 +318,13 @@ class BaseLock(ABC):
             if left_s <= 0:
                 raise self._loss(f"session {self.session} could not be renewed for {trust_s:g} s")
             try:
-                found = await self._sessions.renew(self.session, deadline_s=left_s)
+                exists = await self._renew(left_s)
             except RaftregError:
                 due_at = now() + trust_s / 20
                 continue
-            if found is None:
+            if not exists:
                 raise self._loss(f"session {self.session} has ended")
-            renewed_at, due_at = sent_at, sent_at + trust_s / 3
+            renewed_at, due_at = sent_at, sent_at + period_s
 
     async def _raise_when_lost(self) -> None:
         """Watch the lock while the body runs. Always ends with `LockLost`."""
@@ -304,7 +378,8 @@ class Lock(BaseLock):
             Conflict: The key is locked and `wait_s` is 0, or it holds other data.
         """
         options = self._options
-        await self._wait_until_free()
+        if not await self._wait_until_free():
+            await self._refuse_if_drained()
         acquired = await self._kv.acquire(
             self.key, options.value, self.session, flags=options.flags
         )
@@ -317,19 +392,24 @@ class Lock(BaseLock):
             raise Conflict(f"{self._description} is not free")
         return False  # in its lock delay, or another client was faster
 
-    async def _wait_until_free(self) -> None:
-        """Wait until no other session holds the key. Raises `Conflict` as `_try_acquire` does."""
+    async def _wait_until_free(self) -> bool:
+        """Wait until no other session holds the key. Raises `Conflict` as `_try_acquire` does.
+
+        Returns:
+            True if this session holds it, by an attempt whose response was lost.
+        """
         async with aclosing(self._kv.watch(self.key)) as changes:
             async for change in changes:
                 entry = change.value
                 if entry is None or entry.session == self.session:
-                    return
+                    return entry is not None
                 if entry.flags != self._options.flags:
                     raise Conflict(f"key {self.key!r} exists and is not a lock of this kind")
                 if entry.session is None:
-                    return
+                    break
                 if self._options.wait_s == 0:
                     raise Conflict(f"{self._description} is held by session {entry.session}")
+        return False
 
     async def _watch_holder(self) -> None:
         """Return when the key is deleted, or held by another session or none."""

@@ -127,6 +127,7 @@ class Semaphore(BaseLock):
             Conflict: No permit is free and `wait_s` is 0, or a key holds other data.
         """
         options = self._options
+        await self._refuse_if_drained()
         if not self._contending:
             self._contending = await self._kv.acquire(
                 self._own_key, options.value, self.session, flags=SEMAPHORE_FLAGS
@@ -135,7 +136,8 @@ class Semaphore(BaseLock):
             if options.wait_s == 0:
                 raise Conflict(f"{self._description} is not free")
             return False
-        async with aclosing(self._kv.watch_tree(f"{self.prefix}/")) as changes:
+        watch = self._kv.watch_tree(f"{self.prefix}/")
+        async with self.until_drained(), aclosing(watch) as changes:
             async for change in changes:
                 if await self._take(*self._read(change.value)):
                     return True
@@ -152,6 +154,7 @@ class Semaphore(BaseLock):
         wanted = permits.acquired_by(self.session)
         if wanted is None:
             return False
+        await self._refuse_if_drained()
         if (wanted != permits or not index) and not await self._kv.cas(
             self.key, wanted.encode(), index, flags=SEMAPHORE_FLAGS
         ):
@@ -199,6 +202,7 @@ class Semaphore(BaseLock):
         If other clients change the holders too often, the permit is free once the own key is
         deleted.
         """
+        self._contending = False
         for _ in range(_RELEASE_ATTEMPTS_MAX):
             entry = await self._kv.get(self.key)
             if entry is None or entry.flags != SEMAPHORE_FLAGS:

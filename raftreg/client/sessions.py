@@ -1,7 +1,7 @@
 """Sessions: `client.session`."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -10,6 +10,8 @@ from raftreg.client.options import DEFAULT_READ, Read, segment
 from raftreg.client.requester import Requester
 from raftreg.model import Session, SessionBehavior
 
+#: The response to a renewal has this header while the session's host is drained.
+DRAINED_HEADER: Final = "X-Raftreg-Drained"
 _Sessions = list[Session]  # inside SessionAPI, `list` is a method
 
 
@@ -71,14 +73,7 @@ class SessionAPI:
 
     async def renew(self, session_id: str, *, deadline_s: float | None = None) -> Session | None:
         """Restart the TTL of a session and return it; None when the session has ended."""
-        response = await self._client.request(
-            "PUT",
-            f"/v1/session/renew/{segment(session_id)}",
-            accept=(200, 404),
-            deadline_s=deadline_s,
-        )
-        found = [] if response.status == 404 else records.sessions(response)
-        return found[0] if found else None
+        return (await renewal(self._client, session_id, deadline_s))[0]
 
     async def destroy(self, session_id: str, *, deadline_s: float | None = None) -> None:
         """End a session. Does nothing when it has ended already."""
@@ -102,3 +97,13 @@ class SessionAPI:
     async def _list(self, path: str, read: Read) -> _Sessions:
         response = await self._client.request("GET", f"/v1/session/{path}", params=read.params())
         return records.sessions(response)
+
+
+async def renewal(
+    client: Requester, session_id: str, deadline_s: float | None = None
+) -> tuple[Session | None, bool]:
+    """Renew a session. Return it, or None if it has ended, and whether its host is drained."""
+    path = f"/v1/session/renew/{segment(session_id)}"
+    response = await client.request("PUT", path, accept=(200, 404), deadline_s=deadline_s)
+    found = [] if response.status == 404 else records.sessions(response)
+    return found[0] if found else None, DRAINED_HEADER in response.headers

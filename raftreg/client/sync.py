@@ -36,7 +36,7 @@ from raftreg.client.history.api import HistoryAPI
 from raftreg.client.kv import KVAPI
 from raftreg.client.leader import Campaign, surviving
 from raftreg.client.liveness import own_health
-from raftreg.client.lock import Lock, LockOptions
+from raftreg.client.lock import HandedOver, Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.retry import Backoff
@@ -292,19 +292,29 @@ class Held:
         key: The locked key.
         session: Id of the session that holds it.
         fencing_token: Number that grows from holder to holder; the protected resource can check it.
+        handed_over: `lost` was true because of a drain.
     """
 
-    def __init__(self, lock: Lock | Semaphore, task: asyncio.Task[None]) -> None:
+    def __init__(
+        self, lock: Lock | Semaphore, task: asyncio.Task[None], *, hands_over: bool = False
+    ) -> None:
         self.key = lock.key
         self.session = lock.session
         self.fencing_token = lock.fencing_token
         self._lock = lock
         self._task = task
+        self._hands_over, self.handed_over = hands_over, False
+
+    @property
+    def draining(self) -> bool:
+        """True while the host is drained: the holder should finish soon."""
+        return self._lock.draining
 
     @property
     def lost(self) -> bool:
-        """True once the lock was lost. Check it before each protected step: no error is raised."""
-        return self._lock.lost or self._task.done()
+        """True once the lock was lost, or `lead` must hand it over. Check it before each step."""
+        self.handed_over |= self._hands_over and self.draining
+        return self._lock.lost or self._task.done() or self.handed_over
 
 
 class RegistryClient:
@@ -404,7 +414,11 @@ class RegistryClient:
         campaign = Campaign(self._client, key, options)
         while True:
             with surviving(key), self._loop.enter(campaign.elected()) as (lock, task):
-                return work(Held(lock, task))
+                held = Held(lock, task, hands_over=campaign.hands_over)
+                result = work(held)
+                if held.handed_over:
+                    raise HandedOver(f"lock {key!r}")
+                return result
 
     @contextmanager
     def settings[T](self, prefix: str, kind: type[T]) -> Generator[Live[T]]:

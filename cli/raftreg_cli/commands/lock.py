@@ -1,6 +1,8 @@
 """`raftreg lock`: runs a program while holding a lock."""
 
 import asyncio
+import math
+import os
 import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator
@@ -8,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
@@ -22,6 +25,8 @@ from raftreg_cli.supervise import child, lock_guard
 from raftreg_cli.values import not_blank
 
 CLEAN_UP_TIMEOUT_S = 3.0
+_HAND_OVER_S = 15.0
+_HELD = "CONSUL_LOCK_HELD"
 
 
 @click.command()
@@ -81,6 +86,14 @@ CLEAN_UP_TIMEOUT_S = 3.0
     help="Time between SIGTERM and SIGKILL when the lock is lost; at most 44s are granted.",
 )
 @click.option(
+    "--hand-over",
+    "hand_over_s",
+    type=Duration(bare=True),
+    help="Time for the program to end by itself after `raftreg maint` has taken out this host.  "
+    "[default: 15s; no limit with --wait or --hold]",
+)
+@click.option("--ignore-maint", is_flag=True, help="Take and keep the lock during maintenance.")
+@click.option(
     "--monitor-retry",
     "retries",
     type=click.IntRange(min=0),
@@ -105,6 +118,7 @@ async def lock(
     limit: int,
     pass_code: bool,
     hold_s: float,
+    hand_over_s: float | None,
     prefix: str,
     command: tuple[str, ...],
     **given: Any,
@@ -122,10 +136,18 @@ async def lock(
     the next holder starts; the exit code is 5. They also end when this process dies. `consul lock`
     uses the same keys, so both exclude each other. The program's environment contains
     CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that grows with each holder.
+
+    A host in maintenance takes no lock, and hands its locks over: the program is ended as after a
+    loss, and the next holder starts at once.
     """  # noqa: D301  # click reads the \b
-    held = _lock(call.client, prefix, limit, _options(prefix, **given))
+    # A program under another lock must be able to finish.
+    hand_over = not (given.pop("ignore_maint") or _HELD in os.environ)
+    options = replace(_options(prefix, **given), hand_over=hand_over)
+    if hand_over_s is None:  # no other host stands by to go on with such a job
+        hand_over_s = math.inf if hold_s or options.wait_s is not None else _HAND_OVER_S
+    held = _lock(call.client, prefix, limit, options)
     with cancelled_by_sigterm():  # a running program gets the signal instead
-        code = await _run(held, command, hold_s)
+        code = await _run(held, command, hold_s, hand_over_s)
     await _clean_up(call.client, prefix, limit)
     return code if pass_code else 0
 
@@ -167,7 +189,7 @@ def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions)
     return client.semaphore(prefix, limit, options)
 
 
-async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float) -> int:
+async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float, hand_over_s: float) -> int:
     """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
     now, code = asyncio.get_running_loop().time, None
     mark = f"RAFTREG_LOCK_{new_id().replace('-', '')}"
@@ -175,7 +197,7 @@ async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float) -> int:
         # The guard starts first: the wait for the lock may outlast this installation.
         async with _guard(mark, lock.timing.grace_s) as guard, lock as held:
             until_s = now() + hold_s
-            program = await _run_program(held, command, guard, mark)
+            program = await _run_program(held, command, guard, mark, hand_over_s)
             _dismiss(guard)
             code = await program.wait()
             if hold_s and not program.ending:
@@ -189,12 +211,12 @@ async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float) -> int:
 
 
 async def _run_program(
-    held: BaseLock, command: tuple[str, ...], guard: Process, mark: str
+    held: BaseLock, command: tuple[str, ...], guard: Process, mark: str, hand_over_s: float
 ) -> child.Child:
     """Run the program until it has ended."""
     grace_s = held.timing.grace_s
     environment = {
-        "CONSUL_LOCK_HELD": "true",
+        _HELD: "true",
         "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
         mark: "1",
     }
@@ -203,7 +225,8 @@ async def _run_program(
             guard.stdin.write(b"%d\n" % program.pid)
         family = lock_guard.Family(program.pid, mark)
         try:
-            await program.wait()
+            async with held.until_drained(hand_over_s):
+                await program.wait()
         finally:
             # A program that ends by itself may have started a daemon on purpose.
             if program.running or program.ending:

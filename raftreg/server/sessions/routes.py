@@ -3,17 +3,19 @@
 from aiohttp import web
 from msgspec.structs import replace
 
+from raftreg.client.sessions import DRAINED_HEADER
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
 from raftreg.core.commands import SessionCreate, SessionDestroy
+from raftreg.core.drains import host_drain
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import IdJson, route
 from raftreg.http.params import DEFAULT_READ
-from raftreg.http.reply import TRUE, Reply
+from raftreg.http.reply import TRUE, Reply, header
 from raftreg.http.request_body import json_body
 from raftreg.model import Session
 from raftreg.schema.bodies import convert, text_in
@@ -82,13 +84,19 @@ class Sessions(StoreEndpoints):
         also={404: "the session does not exist"},
     )
     async def renew(self, request: web.Request) -> Reply:
-        """Renews a session."""
+        """Renews a session.
+
+        The header `X-Raftreg-Drained` asks the holder to release its locks, since `raftreg maint`
+        has taken out its host; not in Consul.
+        """
         session_id = _id_of(request)
         await self._require(request, session_id)
         if not self._is_missing(request, session_id):
             session = await self._renewed(session_id)
             if session is not None:
-                return Reply(dumps([session_json(session)]))
+                drain = host_drain(self._context.reads.state.config, session.node)
+                head = header(DRAINED_HEADER, "true") if drain else b""
+                return Reply(dumps([session_json(session)]), head=head)
         raise NotFound(f"Session id '{session_id[:64]}' not found")
 
     @route(

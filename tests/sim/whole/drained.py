@@ -1,0 +1,30 @@
+"""Writes the entries of drains into the log of a simulated cluster, without their guard."""
+
+import msgspec
+
+from raftreg.core.commands import ConfigDelete, ConfigSet
+from raftreg.core.drains import DRAIN, Drain, Phase, name_of
+from raftreg.core.history.origin import Actor, Origin
+from raftreg.model import ConfigEntry
+from raftreg.server.writes import propose_in_term
+
+
+def drain_of(node, reason=""):
+    body = msgspec.to_builtins(Drain(node=node, phase=Phase.ACTIVE, reason=reason))
+    return ConfigSet(entry=ConfigEntry(kind=DRAIN, name=name_of(node), body=body))
+
+
+def drain(world, host, reason=""):
+    propose(world, drain_of(host.name, reason))
+
+
+def end_drain(world, host):
+    propose(world, ConfigDelete(kind=DRAIN, name=name_of(host.name)))
+
+
+def propose(world, command):
+    leader = world.leader()
+    term, origin = leader.replica.status().term, Origin(0, Actor())
+    done = world.spawn(lambda: propose_in_term(leader.replica, command, term, origin), leader)
+    world.run_while(lambda: not done, "the entry of a drain")
+    return done[0].result
