@@ -6,6 +6,7 @@ import msgspec
 
 from raftreg.client.history.records import HistoryStatus
 from raftreg.problems import Problem
+from raftreg.problems.hosts import HostsJson
 from raftreg.problems.json import ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
@@ -91,6 +92,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         """True if the servers are unknown because the token reads hosts, but not all else."""
         is_limited = self.listing is not None and not self.listing.complete
         return is_limited and self.hosts > 0 and not self.servers
+
+    @property
+    def away(self) -> HostsJson:
+        """The missing and the drained hosts; none without the servers' list."""
+        return self.listing.hosts if self.listing else HostsJson()
 
     def reports(self, *codes: str) -> bool:
         """Return whether the host reports a problem with one of these codes."""

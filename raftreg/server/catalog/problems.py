@@ -82,11 +82,13 @@ def catalog_problems(state: State, servers: Sequence[Member], wall_s: float) -> 
 
 def _of_checks(state: State, servers: Sequence[Member]) -> Found:
     """Yield silent hosts, and the failing checks of all that is not silent or out on purpose."""
+    from raftreg.core.drains import host_drain  # noqa: PLC0415  # not for commands
+
     silent, checks, sidecars, excused = [], [], [], set()
     statuses = (Status.CRITICAL, Status.WARNING)
     for row in chain.from_iterable(map(state.catalog.checks_by_state, statuses)):
         yield None
-        if row.check_id == SERF_HEALTH:
+        if row.check_id == SERF_HEALTH and host_drain(state.config, row.node) is None:
             silent.append(row.node)
         if row.check_id == SERF_HEALTH or _is_intended(row):
             excused.add((row.node, row.service_id))
@@ -121,15 +123,14 @@ def _is_intended(check: Check) -> bool:
 
 
 def _all_silent(state: State, silent: set[str], servers: Sequence[Member]) -> Iterator[Problem]:
-    """Yield the likely cause if several agents are silent, and none is left."""
+    """Yield a problem if several agents are silent, and none is left."""
     catalog, names = state.catalog, {server.name for server in servers}
-    others = (name for name in catalog.nodes if name not in silent and name not in names)
-    if len(silent - names) > 1 and not any(catalog.check(name, SERF_HEALTH) for name in others):
+    leases = (catalog.check(name, SERF_HEALTH) for name in catalog.nodes if name not in names)
+    if len(silent - names) > 1 and all(it.status is Status.CRITICAL for it in leases if it):
         yield Problem(
             "agents_cut_off",
-            "No agent reaches the servers, so a firewall or the network probably blocks their API.",
-            "Open its port on the servers (8501 after `init`). `raftreg status` on an agent shows "
-            "its error.",
+            "All agents are silent: the servers get no renewal of any lease.",
+            "`raftreg status` on an agent shows its error.",
             reads=(OPERATOR, ("node", "")),
             after_s=SETTLE_S,
         )
@@ -151,9 +152,9 @@ def _silent_sidecar(state: State, check: Check) -> Problem:
     service = str((row and row.proxy.get("DestinationServiceName")) or check.service_name)
     return Problem(
         "sidecar_silent",
-        f"The sidecar of {service} on {check.node} no longer reports to its agent: it has ended "
-        "or hangs, or its token is refused. Callers avoid this instance.",
-        "Read its log, and start it again or renew its token.",
+        f"The sidecar of {service} on {check.node} no longer reports to its agent. Callers avoid "
+        "this instance.",
+        "Read the log of that sidecar.",
         subject=f"service {service}",
         part=f"{check.node}/{check.service_id}",
         reads=(("node", check.node), ("service", service), ("service", check.service_name)),

@@ -6,6 +6,7 @@ from raftreg.http.reads.delta_queries import catalog_follower
 from raftreg.http.reads.discovery import discovery_routes
 from raftreg.http.reads.service_pages import service_pages_routes
 from raftreg.server.catalog.agent_routes import Internal
+from raftreg.server.catalog.away import away_problems
 from raftreg.server.catalog.idle_checks import idle_checks
 from raftreg.server.catalog.problems import catalog_problems
 from raftreg.server.catalog.routes import Catalog
@@ -46,4 +47,5 @@ def setup(
         Rule(
             "hosts", lambda now: catalog_problems(now.state, members(), now.wall_s), Section.HOSTS
         ),
+        Rule("missing hosts", lambda now: away_problems(now.state), Section.HOSTS),
     )

@@ -16,6 +16,7 @@ from raftreg.core.dates import DAY_MS
 from raftreg.core.expiry import absences
 from raftreg.model import Node
 from raftreg.server.access import problems
+from raftreg.server.catalog.away import away_problems
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.problems.rule import Moment
 from tests.core.access.test_grants import grant, joined
@@ -107,3 +108,11 @@ def test_the_warning_names_a_time_that_makes_room(days, tokens_max, spans, monke
     monkeypatch.setattr(writes, "TOKENS_MAX", tokens_max)
     found = problems.absent_hosts(lambda: days * DAY_MS, now)
     assert [each.remedy.split("`")[1].split()[-1] for each in found] == spans
+
+
+def test_a_missing_host_is_only_a_warning_once_it_is_dormant():
+    registry = joined()
+    for warning in (False, True):
+        found = filter(None, away_problems(registry.state))
+        assert [(each.code, each.warning) for each in found] == [("host_missing", warning)]
+        registry.run(AbsentSuspend(nodes=("n1",), absent_ms=0))

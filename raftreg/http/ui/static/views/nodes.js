@@ -6,25 +6,30 @@ import {
   CheckList, HOST_CHECK, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, lastContact, pairs, shellWord,
   useLive, worst, worstFirst,
 } from "../parts.js";
+import { awayText, useProblems } from "../problems.js";
 
 /** "critical": a check of the host itself fails, so none of its services can be used. */
 const statusOf = (checks) => {
   const status = worst(checks.filter((check) => !check.ServiceID));
   return status === "critical" ? status : worst(checks) === "passing" ? "passing" : "warning";
 };
-const WORDS = { critical: "down", warning: "failing checks", passing: "healthy" };
+const WORDS = { critical: "down", warning: "failing checks", passing: "healthy", unknown: "in maintenance" };
 
 export function Nodes() {
   const [text, setText] = useState("");
   const live = useLive("health/state/critical", "health/state/warning", "catalog/nodes");
   const [critical, warning, listed] = live.answers ?? [];
   const failing = Map.groupBy([...(critical?.data ?? []), ...(warning?.data ?? [])], (check) => check.Node);
-  const nodes = (listed?.data ?? [])
+  const { hosts } = useProblems();
+  const drained = new Map(hosts?.Drained.map((host) => [host.Node, host]));
+  const stopped = [...drained.values()].filter((host) => host.State === "stopped").map(({ Node }) => ({ Node, Address: "", Meta: {} }));
+  const nodes = [...(listed?.data ?? []), ...stopped]
     .map((node) => ({ ...node, status: statusOf(failing.get(node.Node) ?? []), contact: lastContact(failing.get(node.Node) ?? []) }))
+    .map((node) => (drained.has(node.Node) ? { ...node, status: "unknown", contact: drained.get(node.Node).Reason } : node))
     .sort(worstFirst);
   const word = text.toLowerCase();
   const shown = nodes.filter((node) => [node.Node, node.Address, ...pairs(node.Meta)].some((value) => value.toLowerCase().includes(word)));
-  return html`<${Page} what="Nodes" live=${live} title=${listed?.data && html`<${Verdict} ...${verdictOf(nodes)} />`}>
+  return html`<${Page} what="Nodes" live=${live} title=${listed?.data && html`<${Verdict} ...${verdictOf(nodes, hosts)} />`}>
     ${() => html`<section>
       <div class="row spread"><h2>All nodes</h2><${Search} text=${text} change=${setText} what="nodes" hint="Name, address or metadata" /></div>
       ${shown.length
@@ -34,13 +39,14 @@ export function Nodes() {
   <//>`;
 }
 
-function verdictOf(nodes) {
+function verdictOf(nodes, hosts) {
   const number = (status) => nodes.filter((node) => node.status === status).length;
   const [down, failing] = [number("critical"), number("warning")];
-  const about = count(nodes.length, "node");
+  const about = count(nodes.length + (hosts?.Missing ?? 0), "node") + awayText(hosts);
   if (down) return { status: "critical", text: `${count(down, "node")} down`, about };
+  if (hosts?.Missing) return { status: "critical", text: `${count(hosts.Missing, "node")} missing`, about };
   if (failing) return { status: "warning", text: `${count(failing, "node")} with failing checks`, about };
-  return { status: "passing", text: "All nodes are healthy", about };
+  return { status: "passing", text: `All ${number("unknown") ? "other " : ""}nodes are healthy`, about };
 }
 
 function Table({ rows }) {

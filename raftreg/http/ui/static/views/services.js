@@ -3,7 +3,7 @@
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { ask, path } from "../api.js";
 import { Labels, LongBody, Page, Search, State, Verdict, count, useLive } from "../parts.js";
-import { Problems, isAlarm, isOfCheck, useProblems, verdictOfList } from "../problems.js";
+import { Problems, awayText, isAlarm, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 
 const MATCHES_MAX = 1_000; // on a page of the API
 const SERVERS = "consul"; // the service of the registry's servers; its version is that of Consul's API
@@ -114,7 +114,7 @@ function verdictOf(bad, all, usage, isFiltered, problems) {
   const critical = bad.filter((service) => statusOf(service) === "critical").length;
   const degraded = bad.length - critical;
   const [size] = Object.values(usage?.Usage ?? {});
-  const about = size && `${count(size.BillableServiceInstances, "service instance")} on ${count(size.Nodes, "node")}`;
+  const about = size && `${count(size.BillableServiceInstances, "service instance")} on ${count(size.Nodes, "node")}${awayText(problems.hosts)}`;
   const listed = verdictOfList(problems, "All services are healthy");
   if (isFiltered && !all.length) return { status: "unknown", text: "No service is visible" };
   if (!bad.length) return { ...listed, about };
