@@ -35,7 +35,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
             host reports needs `agent` read for that host instead.
         after_s: The leader lists it once a rule has found its `key` for this long.
         settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
-            at once, but raises no alarm for `SETTLE_S`.
+            at once, but raises no alarm for `SETTLE_S`, or for `settle_s` if that is set.
         effect_of: Code of a problem that replaces this symptom, if its subject has that one too.
         why, changes: The consequence, apart from `fact`, and lines about the changes before it.
             Only `raftreg doctor` sets and shows them.
@@ -53,6 +53,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     reads: tuple[Read, ...] = (OPERATOR,)
     after_s: float = 0.0
     settles: bool = False
+    settle_s: float = 0.0
     effect_of: str = ""
     why: str = ""
     about: tuple[str, ...] = ()

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import msgspec
 
 from raftreg.problems import Problem, clock_problems
+from raftreg.problems.hosts import HostsJson
 
 HOST_PROBLEMS_PATH: Final = "/v1/agent/problems"
 PROBLEMS_PATH: Final = "/v1/problems"
@@ -108,6 +109,7 @@ class ProblemListJson(msgspec.Struct, frozen=True, rename="pascal"):
     complete: bool
     omitted: int
     problems: tuple[ListedProblemJson, ...]
+    hosts: HostsJson = HostsJson()
 
 
 def problem_json(

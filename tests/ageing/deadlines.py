@@ -35,6 +35,7 @@ NOT_VISITED = {
         *.calls.CONFIGURED_IDLE_S""",
     "it only selects a log line, or advice of `doctor`": """
         tls.reloading.* *.BACKUP_AFTER_S mesh.chaos.findings.* *.dates.CHECK_EVERY_S""",
+    "ages of problems; see tests/sim/whole/test_missing_hosts.py": "server.catalog.away.*",
     "it only selects when a command asks": "commands.hosts._MAY_RETURN_S",
     "it only selects records of the history; see tests/server/problems": "*.recent.LATE_MS",
     "renewals are not stored, so a new leader must give a full term": "Session.ttl_s",

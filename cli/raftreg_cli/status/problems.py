@@ -138,7 +138,9 @@ def _without_servers(seen: Observation) -> Iterator[Problem]:
 
 
 def _of_catalog(seen: Observation) -> Found:
-    yield from catalog.silent_hosts(seen.silent_hosts, seen.servers)
+    drained = {host.node for host in seen.away.drained}
+    silent = (host for host in seen.silent_hosts if host not in drained)
+    yield from catalog.silent_hosts(silent, seen.servers)
     if seen.is_current:  # else a registrar could not write
         yield from catalog.stopped_registrars(seen.registrars)
     yield from catalog.loopback_hosts(seen.loopback_hosts, seen.servers)

@@ -12,6 +12,7 @@ from raftreg.problems.json import ListedProblemJson, ProblemJson
 from raftreg.server.cluster.members import newest_backup, state
 from raftreg.wording import counted, duration_text
 from raftreg_cli.datacenters.text import summary
+from raftreg_cli.status import hosts
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code, problems, rows, warnings
 
@@ -87,9 +88,7 @@ def _parts(seen: Observation) -> Iterator[str]:
     for server in seen.servers:
         yield _line("", f"{server.name:<{width}}  {state(server)}")
     if seen.is_current:
-        held = sum(server.hold.silent for server in seen.servers if server.hold is not None)
-        alive = max(seen.hosts - len(seen.silent_hosts) - held, 0)
-        yield _line("Hosts", f"{alive} of {seen.hosts} alive")
+        yield _line("Hosts", hosts.summary(seen))
         yield _line("Services", str(seen.services))
     else:
         for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):
@@ -100,7 +99,7 @@ def _parts(seen: Observation) -> Iterator[str]:
         ("Registrar", [_registrar(*each) for each in seen.registrars.items()]),
         ("Joined", [summary(other) for other in seen.datacenters]),
         ("Warnings", _first([each for each in rows(seen) if each.warning])),
-        ("Paused", seen.maintenance[:PROBLEMS_MAX]),
+        ("Paused", hosts.paused(seen)[:PROBLEMS_MAX]),
         ("Unknown", [*_unseen(seen), *_hidden(seen)]),
     ):
         for number, text in enumerate(texts):
@@ -156,7 +155,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         ],
         "leader": seen.leader,
         "servers": msgspec.to_builtins(list(seen.servers)),
-        "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},
+        "hosts": hosts.shape(seen),
         "services": seen.services,
         "backup_age_s": None if newest is None else newest[0],
         "history": msgspec.to_builtins(seen.history),

@@ -9,6 +9,7 @@ from raftreg.core.identity import identity_entry, identity_of
 from raftreg.http.readiness import Readiness
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
+from raftreg.server.catalog.away import with_reboots
 from raftreg.server.cluster.autopilot import Autopilot, leaders_members
 from raftreg.server.cluster.disks import Disks
 from raftreg.server.cluster.keyring import Keyring
@@ -63,7 +64,11 @@ def setup(
     context.upkeep.add("cluster id", partial(_write_identity, context))
     parts.duty("removed servers", partial(forget_removed_servers, context))
     parts.problems(
-        Rule("servers", lambda _: server_problems(members(), settings.node), Section.SERVERS),
+        Rule(
+            "servers",
+            lambda now: with_reboots(now.state, server_problems(members(), settings.node)),
+            Section.SERVERS,
+        ),
         Rule("the number of servers", lambda _: without_a_spare(members()), Section.SERVERS),
     )
     parts.metrics(RaftCollector(replica, context.machine), CertificateCollector(settings))

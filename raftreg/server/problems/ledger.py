@@ -59,7 +59,8 @@ class Entry(msgspec.Struct, frozen=True):
     @property
     def is_lasting(self) -> bool:
         """True once it is logged and counted for alerts."""
-        return self.is_listed and (self.age_s >= SETTLE_S or not self.problem.settles)
+        settle_s = self.problem.settle_s or SETTLE_S
+        return self.is_listed and (self.age_s >= settle_s or not self.problem.settles)
 
 
 class Ledger:

@@ -1,6 +1,7 @@
 """/v1/problems: what is wrong in the cluster now. Not in Consul."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -26,6 +27,8 @@ from raftreg.problems.json import (
     Report,
     problem_json,
 )
+from raftreg.runtime.slices import finish
+from raftreg.server.catalog.away import hosts_json
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.problems.keeper import ProblemKeeper
@@ -64,7 +67,12 @@ class ProblemRoutes(Endpoints):
         fresh = reading.options.consistency is not Consistency.STALE
         listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
         reading.check()
-        return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access)))
+        found = shown(listing, reading.access)
+        if not query_of(request).get("subject"):
+            shows = partial(reading.access.rights.allows, Resource.NODE, level=Level.READ)
+            hosts = await finish(hosts_json(self._context.machine.state, shows))
+            found = msgspec.structs.replace(found, hosts=hosts)
+        return reading.reply(index, msgspec.to_builtins(found))
 
     @internal_route(f"PUT {REPORT_PATH}", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:

@@ -21,8 +21,12 @@ export function useProblems({ subject = "", holds = () => true } = {}) {
   const { answers, outage } = useLive({ path: path`problems?stale&subject=${subject}`, isPolled: true });
   const answer = outage ?? answers?.[0];
   const doubt = answer && doubtOf(answer);
-  return { rows: answer?.data?.Problems.filter(holds) ?? [], doubt, isWhole: doubt === "" };
+  return { rows: answer?.data?.Problems.filter(holds) ?? [], hosts: answer?.data?.Hosts, doubt, isWhole: doubt === "" };
 }
+
+/** Count the `hosts` of `useProblems`, as the end of a sentence. */
+export const awayText = (hosts) =>
+  (hosts?.Missing ? `, ${hosts.Missing} missing` : "") + (hosts?.Drained.length ? `, ${hosts.Drained.length} in maintenance` : "");
 
 function doubtOf({ data, message }) {
   if (REMOTE) return "The list of problems is not available for another datacenter.";
