@@ -50,7 +50,7 @@ class ProblemsJson(msgspec.Struct, frozen=True, rename="pascal"):
         return any(row.code in codes for row in self.rows)
 
 
-class ChangeJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+class EarlierChangeJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """A change that concerns a problem, and was made just before it. It need not be the cause.
 
     `By` is empty without `acl` read. `Values` has a line for each field. `Undo` may be empty.
@@ -80,7 +80,7 @@ class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pasca
     remedy: str = ""
     warning: bool = False
     settling: bool = False
-    changes: tuple[ChangeJson, ...] = ()
+    changes: tuple[EarlierChangeJson, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.told_fact} {self.remedy}".rstrip()
@@ -118,7 +118,7 @@ def problem_json(
     host: str = "",
     since: str = "",
     settling: bool = False,
-    changes: tuple[ChangeJson, ...] = (),
+    changes: tuple[EarlierChangeJson, ...] = (),
 ) -> ListedProblemJson:
     """Convert a problem to a row of the list."""
     return ListedProblemJson(

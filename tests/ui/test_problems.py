@@ -4,7 +4,7 @@ import pytest
 
 from raftreg.errors import InvalidRequest
 from raftreg.problems import Problem
-from raftreg.problems.json import ChangeJson
+from raftreg.problems.json import EarlierChangeJson
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
@@ -47,7 +47,7 @@ async def test_a_change_is_shown_as_text(
     api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     time, undo = "2027-01-01T00:00:00Z", f"`{COMMAND}`"
-    change = ChangeJson(index=1, time=time, text=MARKUP, by=MARKUP, values=(MARKUP,), undo=undo)
+    change = EarlierChangeJson(index=1, time=time, text=MARKUP, by=MARKUP, values=(MARKUP,), undo=undo)
     monkeypatch.setattr("raftreg.server.problems.routes.shown_changes", lambda *_: [change])
     api.server.context.own_problems.add_source(lambda: [Problem("broken", "It fails.", "")])
     await browser.open(f"{api.url}/ui/")

@@ -20,7 +20,12 @@ groups:
           runbook_url: docs/operations/monitoring.md#raftregwarning
 
       - alert: RaftregServerDown
-        expr: up{job="raftreg", process="server"} == 0
+        # The leader excuses a drained server for 15 minutes.
+        expr: >-
+          max_over_time(up{job="raftreg", process="server"}[15m]) == 0
+          and up offset 15m
+          or up{job="raftreg", process="server"} == 0
+          unless on () (raftreg_problems{code=""} unless on () raftreg_problems{code="server_silent"})
         for: 1m
         labels: {severity: critical}
         annotations:

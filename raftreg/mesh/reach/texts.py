@@ -211,7 +211,7 @@ def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
         return f"In {other}, run `{update}`."
     if check is not None and is_maintenance(check.check_id) and not other:
         instance = [check.service_id] if check.service_id else []
-        return f"On {check.node}, run `{command('maint --disable', service=instance)}`."
+        return f"Run `{command('maint --disable', node=[check.node], service=instance)}`."
     text = _REMEDIES[gap.cause].format_map(_words(reach, gap))
     if gap.cause is Cause.NO_SIDECAR and not other:
         row = next(reach.state.catalog.iter_instances(service), None)

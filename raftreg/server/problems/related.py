@@ -18,6 +18,7 @@ from raftreg.core.history.records import Record
 from raftreg.core.history.row_diff import Changed, diff_of
 from raftreg.core.state import State
 from raftreg.mesh.reach.endpoints import topics_endpoints
+from raftreg.mesh.settings_reader import healthy_min
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.problems import Problem
 from raftreg.runtime.steps import Steps
@@ -151,10 +152,14 @@ class Related:
     def _find_healthy(self, name: str) -> Steps[None]:
         if name not in self._healthy:
             catalog, found = self._state.catalog, self._healthy.setdefault(name, set())
+            lacking = healthy_min(self._state.config, name) or 0
             for row in catalog.iter_instances(name):
                 if all(each.status is not Status.CRITICAL for each in catalog.health_checks(row)):
                     found.add(_sort_of(row))
+                    lacking -= 1
                 yield
+            if lacking > 0:  # no instance replaces a lost one
+                found.clear()
 
     def _of_row(self, record: Record, former: bytes | None) -> list[Changed] | None:
         """Compare a replaced row of the catalog with the present one; None if it is harmless.

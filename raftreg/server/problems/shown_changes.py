@@ -10,7 +10,7 @@ from raftreg.core.history.records import Record
 from raftreg.http.access.permissions import Authorization
 from raftreg.mesh.remedies import command
 from raftreg.model import OUTSIDE_NODE_PREFIX
-from raftreg.problems.json import ChangeJson
+from raftreg.problems.json import EarlierChangeJson
 from raftreg.server.history.json import change_json
 from raftreg.server.history.timeline import is_shown
 from raftreg.server.problems.related import grant_of
@@ -18,14 +18,14 @@ from raftreg.server.problems.related import grant_of
 _SERVICE: Final = re.compile(r'\{"name":"([^"\\]*)"')
 
 
-def shown_changes(records: Iterable[Record], access: Authorization) -> Iterator[ChangeJson]:
+def shown_changes(records: Iterable[Record], access: Authorization) -> Iterator[EarlierChangeJson]:
     """Yield the changes that the timeline shows to a caller. Values need the right to the row."""
     access = access.anew()  # a hidden change is no denial
     for record in records:
         if is_shown(record, access.for_timeline()):
             row = change_json(replace(record, differences=()), access)  # values may be cut
             lines = [_line(*each) for each in record.differences] + ["…"] * record.is_cut
-            yield ChangeJson(
+            yield EarlierChangeJson(
                 index=record.index,
                 time=row["Time"],
                 text=row["Text"],
@@ -51,9 +51,8 @@ def _undo(record: Record) -> str:
         return f"`{command('kv undo', str(record.index))}`"
     if kind == "check":
         instance = record.name.partition(":")[2]
-        return (
-            f"`{command('maint --disable', service=[instance] * bool(instance))}` on {record.node}"
-        )
+        options = {"node": [record.node], "service": [instance] * bool(instance)}
+        return f"`{command('maint --disable', **options)}`"
     if kind == "instance" and record.node == OUTSIDE_NODE_PREFIX + record.service:
         return f"`{command('external add', record.service, 'URL')}`"
     lost = (old for path, old, _ in record.differences if "service_identities" in path)

@@ -1,8 +1,8 @@
-"""Writes the entries of drains into the log of a simulated cluster, without their guard."""
+"""Starts and ends drains past their guard."""
 
 import msgspec
 
-from raftreg.core.commands import ConfigDelete, ConfigSet
+from raftreg.core.commands import ConfigSet
 from raftreg.core.drains import DRAIN, Drain, Phase, name_of
 from raftreg.core.history.origin import Actor, Origin
 from raftreg.model import ConfigEntry
@@ -15,11 +15,12 @@ def drain_of(node, reason=""):
 
 
 def drain(world, host, reason=""):
-    propose(world, drain_of(host.name, reason))
+    world.json(world.leader(), "PUT", f"drain/{host.name}", reason=reason, force="true")
+    world.run(2)
 
 
 def end_drain(world, host):
-    propose(world, ConfigDelete(kind=DRAIN, name=name_of(host.name)))
+    world.json(world.leader(), "DELETE", f"drain/{host.name}")
 
 
 def propose(world, command):
