@@ -10,6 +10,7 @@ from cryptography import x509
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.config.authority import write_authority
 from raftreg.errors import ConfigurationError
+from raftreg.problems.work import watch_work
 from raftreg.runtime.clock import SystemClock
 from raftreg.tls import own_certificates
 from raftreg.tls.authority import Validity, make_authority, new_authority
@@ -134,10 +135,10 @@ async def test_a_renewal_that_keeps_failing_is_a_problem(settings, tmp_path, mon
     monkeypatch.setattr(own_certificates, "CHECK_EVERY_S", 0.01)
     monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0.0)
     certificates, key = OwnCertificates(settings(), MovedClock()), tmp_path / "ca/ca-key.pem"
-    moved = key.rename(tmp_path / "moved")
+    moved, problems = key.rename(tmp_path / "moved"), watch_work(lambda: 0.0)
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(certificates.run(lambda: None))
-        await eventually(lambda: f"{key} is missing" in str(list(certificates.problems())))
+        await eventually(lambda: f"{key} is missing" in str(list(problems())))
         moved.rename(key)
-        await eventually(lambda: not list(certificates.problems()))
+        await eventually(lambda: not list(problems()))
         running.cancel()

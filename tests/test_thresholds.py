@@ -5,7 +5,8 @@ from contextvars import copy_context
 import pytest
 
 from raftreg.problems.thresholds import KEYS_MAX, Failures
-from raftreg.runtime.background import logged_errors, watch_crashes
+from raftreg.problems.work import watch_work
+from raftreg.runtime.background import logged_errors
 from raftreg.runtime.clock import ManualClock
 
 
@@ -47,7 +48,7 @@ def test_a_loop_that_keeps_crashing_is_named_without_the_text_of_its_error():
             raise KeyError("secret")
 
     clock, context = ManualClock(), copy_context()
-    problems = context.run(watch_crashes, clock.monotonic)
+    problems = context.run(watch_work, clock.monotonic)
     for _ in range(3):
         assert not list(problems())
         clock.advance(10)

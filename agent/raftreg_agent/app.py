@@ -7,8 +7,8 @@ import structlog
 
 from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.processes import local_host
+from raftreg.problems.work import watch_work
 from raftreg.remote.servers import ServerFinder
-from raftreg.runtime.background import watch_crashes
 from raftreg.runtime.clock import Clock
 from raftreg_agent import dns, forwarding, host_problems, listener, migration
 from raftreg_agent import view as view_wiring
@@ -112,7 +112,7 @@ class AgentApp:
         """
         parts, consul = self._parts, self._consul
         parts.open(tasks)
-        parts.problems(watch_crashes(self.local.now))
+        parts.problems(watch_work(self.local.now))
         self.connections.links.start(tasks)
         self.servers.load()
         if consul is not None:

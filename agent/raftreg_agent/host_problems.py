@@ -163,8 +163,7 @@ def _cut_off(
             return Problem(
                 "no_server",
                 f"{node} reaches no server ({reason}): {_NOT_FOUND}, and changes are refused.",
-                "Check that the servers run and serve their API on the network (`client`). "
-                f"Check `join`{named}, TLS and the firewall of this host.",
+                f"Run `raftreg status` on a server, and compare its address with `join`{named}.",
                 public=True,
             )
         fact = f"The lease of {node} is not renewed ({reason}): {_NOT_FOUND}."

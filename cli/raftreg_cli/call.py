@@ -10,7 +10,7 @@ import functools
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Concatenate, Final, Protocol
@@ -48,6 +48,8 @@ _OF_THIS_HOST: Final = (
     "services deregister",
     "services register",
 )
+#: Parameters that tell the processes of a command apart, and hold no secret.
+_NAMING: Final = ("config", "key", "prefix", "service", "method", "name")
 _SHORT_FORM = "raftreg.json"
 _DATACENTER = "raftreg.datacenter"
 CONNECT_S_MAX = 2.0
@@ -311,6 +313,7 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
             async with (
                 connect(servers) as client,
                 explained(client, context.meta, has_token=bool(target.token())),
+                nullcontext() if remote else _reporting(client, name, options),
             ):
                 assert isinstance(target.tls, TlsOptions)
                 if remote and remote.directory and target.file and not addresses:
@@ -325,6 +328,21 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
             sys.exit(code)
 
     return run
+
+
+def _reporting(
+    client: RegistryClient, name: str, options: dict[str, Any]
+) -> AbstractAsyncContextManager[None]:
+    """Return the context in which a long-running command reports how it fares."""
+    if name not in imports.LONG_RUNNING or any(map(options.get, ("once", "dry", "dry_run"))):
+        return nullcontext()
+    from raftreg.client.work_reports import reporting  # noqa: PLC0415  # not for other commands
+
+    given = click.get_current_context().params
+    sources = [each.partition(":")[0] for each in given.get("templates", ())]
+    names = [str(given[key]) for key in _NAMING if given.get(key)]
+    program = " ".join(["raftreg", name, *(sources + names)[:1]])
+    return reporting(client, program, is_attended=sys.stderr.isatty())
 
 
 def reads[F: Callable[..., Any]](command: F) -> F:

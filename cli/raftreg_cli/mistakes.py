@@ -5,6 +5,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from raftreg.problems.work import STANDING, note
+
 _REASON_CHARS_MAX: Final = 400
 
 _log = structlog.get_logger(__name__)
@@ -31,6 +33,9 @@ class MistakeLog:
     def update(self, mistakes: Iterable[Mistake]) -> None:
         """Log the new ones among all present mistakes. A corrected one is logged if it returns."""
         present = set(mistakes)
+        for subject in dict(self._logged).keys() - dict(present).keys():
+            note(f"Using {subject}", "")
         for subject, reason in sorted(present - self._logged):
             _log.warning("mistake_found", object=subject, reason=reason[:_REASON_CHARS_MAX])
+            note(f"Using {subject}", "the log names its mistake as mistake_found", STANDING)
         self._logged = present

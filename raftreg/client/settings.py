@@ -15,8 +15,10 @@ from raftreg.client.options import key_path
 from raftreg.client.registration import running
 from raftreg.client.requester import Requester
 from raftreg.client.watch import Change, Live
+from raftreg.client.work_reports import note_error, reporting
 from raftreg.decoding import json_value
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
+from raftreg.problems.work import note
 from raftreg.read_scopes import UNREADABLE_HEADER
 
 #: A blocking query is retried for its whole time, so an outage is logged only after that.
@@ -37,9 +39,14 @@ async def settings[T](client: Requester, prefix: str, kind: type[T]) -> AsyncIte
         wait_s=_WAIT_S,
         patience_s=0,
     )
+
+    async def follow() -> None:
+        async with reporting(client, f"RegistryClient.settings({prefix!r})"):
+            await _follow(client, live, changes, watch)
+
     async with aclosing(watch()) as changes:
         live = Live((await anext(changes)).value)
-        async with running([_follow(client, live, changes, watch)]):
+        async with running([follow()]):
             yield live
 
 
@@ -56,7 +63,9 @@ async def _follow[T](
             async with aclosing(changes):
                 async for change in changes:
                     live.value, logged, failures = change.value, "", 0
+                    note("Reading them", "")
         except RaftregError as error:
+            note_error("Reading them", error)
             if error.message != logged:
                 _log.warning("the settings keep their last values: %s", error.explained)
             logged, failures = error.message, failures + 1

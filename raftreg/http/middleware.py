@@ -26,6 +26,7 @@ from raftreg.http.error_responses import (
 )
 from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
+from raftreg.problems import work
 from raftreg.runtime.tracebacks import without_frames
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -153,8 +154,10 @@ async def _call(
         else:
             raise
         without_frames(error)
-    except Exception:  # noqa: BLE001 - one request must not end the process; logged in full
+    except Exception as error:  # noqa: BLE001 - it must not end the process; logged in full
         _log.exception("request_failed", method=request.method, path=request.path)
+        if resource := request.match_info.route.resource:
+            work.note(f"The route {resource.canonical}", type(error).__name__)
         response = text_response(INTERNAL_ERROR_TEXT, 500)
         status = 500
     finally:

@@ -55,6 +55,7 @@ def expiry(ends_s: float | None, now_s: float, notice_s: float = NOTICE_S) -> Ex
 @dataclasses.dataclass(slots=True)
 class _Series:
     first_s: float
+    quiet_s: float
     last_s: float = 0.0
     count: int = 0
     cause: str = ""
@@ -63,47 +64,50 @@ class _Series:
 
 
 class Failures[K: Hashable]:
-    """Finds work that keeps failing. Each kind of work has a key; the newest `KEYS_MAX` are kept.
+    """Finds work that keeps failing. Each kind of work has a key; the newest `keys_max` are kept.
 
     Args:
         now: Returns monotonic seconds.
         quiet_s: A series of failures ends after this time without a further one.
     """
 
-    def __init__(self, now: Callable[[], float], quiet_s: float = 60.0) -> None:
-        self._now = now
+    def __init__(
+        self, now: Callable[[], float], quiet_s: float = 60.0, keys_max: int = KEYS_MAX
+    ) -> None:
+        self._now, self._keys_max = now, keys_max
         self._quiet_s = quiet_s
         self._series: dict[K, _Series] = {}
 
-    def note(self, key: K, cause: str, client: str | None = None) -> None:
+    def note(self, key: K, cause: str, client: str | None = None, *, quiet_s: float = 0) -> None:
         """Record the result of an attempt.
 
         Args:
             key: The kind of work.
             cause: Reason of the failure, without secrets; "" for a success, which ends the series.
             client: The client, if its own request may be at fault.
+            quiet_s: Replaces that of the object for a new series.
         """
         series, now_s = self._series.pop(key, None), self._now()
         if not cause:
             return
-        if series is None or now_s - series.last_s > self._quiet_s:
-            series = _Series(now_s)
+        if series is None or now_s - series.last_s > series.quiet_s:
+            series = _Series(now_s, quiet_s or self._quiet_s)
         series.last_s, series.cause = now_s, cause[:_CAUSE_CHARS_MAX].rstrip(".")
         series.count += 1
         series.clients.pop(client, None)
         series.clients = dict([*series.clients.items(), (client, now_s)][-CLIENTS_MIN:])
         self._series[key] = series
-        if len(self._series) > KEYS_MAX:
+        if len(self._series) > self._keys_max:
             del self._series[next(iter(self._series))]
 
     def lasting(self) -> dict[K, str]:
         """Return the last cause of each kind of work that keeps failing."""
-        since_s = self._now() - self._quiet_s
-        self._series = {key: each for key, each in self._series.items() if each.last_s >= since_s}
+        now_s, known = self._now(), self._series.items()
+        self._series = {key: each for key, each in known if now_s - each.last_s <= each.quiet_s}
         return {key: each.cause for key, each in self._series.items() if self._lasts(each)}
 
     def _lasts(self, series: _Series) -> bool:
-        since_s = self._now() - self._quiet_s
+        since_s = self._now() - series.quiet_s
         clients = [client for client, at_s in series.clients.items() if at_s >= since_s]
         return (
             series.count >= FAILURES_MIN

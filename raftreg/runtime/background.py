@@ -9,42 +9,26 @@ that can't do that must stop, so that another one takes over.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import Final
 
 import structlog
 
 from raftreg.problems import Problem
-from raftreg.problems.thresholds import Failures
+from raftreg.problems.work import Kind, note
 from raftreg.runtime.futures import outcome_of
 from raftreg.runtime.tracebacks import without_frames
 
 RESTART_AFTER_S: Final = 1.0
-#: Longer than the period of the slowest loop.
-_QUIET_S: Final = 90.0
-
+_CRASHES: Final = Kind(
+    Problem(
+        "task_failing",
+        'The background task "{name}" keeps failing with {cause}.',
+        "The log has the error as background_loop_failed. Unless it names a fault of the host, "
+        "restart the process and report a bug.",
+    )
+)
 
 _log = structlog.get_logger(__name__)
-_crashes: ContextVar[Failures[str] | None] = ContextVar("crashes", default=None)
-
-
-def watch_crashes(now: Callable[[], float]) -> Callable[[], Iterator[Problem]]:
-    """Count the errors of the loops that this task starts from now on.
-
-    Returns:
-        A source of problems: the loops that keep failing.
-    """
-    _crashes.set(crashes := Failures[str](now, _QUIET_S))
-    return lambda: (
-        Problem(
-            "task_failing",
-            f'The background task "{name}" keeps failing with {cause}.',
-            "The log has the error as background_loop_failed. Unless it names a fault of the "
-            "host, restart the process and report a bug.",
-            part=name,
-        )
-        for name, cause in sorted(crashes.lasting().items())
-    )
 
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
@@ -64,8 +48,9 @@ async def run_logged(name: str, work: Awaitable[None]) -> None:
     except asyncio.CancelledError as error:
         without_frames(error)  # the task keeps it
         raise
-    except Exception:  # noqa: BLE001 - see the module's docstring
+    except Exception as error:  # noqa: BLE001 - see the module's docstring
         _log.exception("background_task_failed", task=name)
+        note(f'The task "{name}"', type(error).__name__)
 
 
 @contextmanager
@@ -82,8 +67,7 @@ def logged_errors(name: str, *passed_on: type[Exception]) -> Iterator[None]:
         raise
     except Exception as error:  # noqa: BLE001 - see the module's docstring
         _log.exception("background_loop_failed", loop=name)
-        if (crashes := _crashes.get()) is not None:
-            crashes.note(name, type(error).__name__)  # its text could hold a secret
+        note(name, type(error).__name__, _CRASHES)  # its text could hold a secret
 
 
 async def finish_in_thread[T](work: Callable[..., T], *args: object) -> T:

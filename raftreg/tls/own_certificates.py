@@ -4,7 +4,7 @@ import asyncio
 import datetime
 import re
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,7 +26,7 @@ from raftreg.config.authority import (
 )
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
-from raftreg.problems.thresholds import Failures
+from raftreg.problems.work import Kind, note
 from raftreg.runtime.clock import Clock
 from raftreg.tls.authority import (
     EARLIEST,
@@ -45,6 +45,13 @@ LIFETIME_DAYS: Final = 365
 RENEW_DAYS: Final = 270
 CHECK_EVERY_S: Final = 5.0
 _DNS_NAME: Final = re.compile(r"(\*\.)?([\w-]{1,63}\.)*[\w-]{1,63}")
+_RENEWAL: Final = Kind(
+    Problem(
+        "certificate_not_issued",
+        "Server {name} can't renew its certificates: {cause}.",
+        f"Mend that. The server tries again every {CHECK_EVERY_S:g} s.",
+    )
+)
 
 _log = structlog.get_logger(__name__)
 
@@ -74,7 +81,6 @@ class OwnCertificates:
         self._settings = settings
         self._clock = clock
         self.is_rotating = False
-        self._failures = Failures[None](clock.monotonic)
         self._issuing = threading.Lock()
         self._wanted = _wanted(settings) if settings.authority_dir else []
 
@@ -160,16 +166,7 @@ class OwnCertificates:
                 if failure != error.message:
                     _log.error("certificate_not_issued", reason=error.message)
                 failure = error.message
-            self._failures.note(None, failure)
-
-    def problems(self) -> Iterator[Problem]:
-        """Yield a problem while `run` keeps failing."""
-        for cause in self._failures.lasting().values():
-            yield Problem(
-                "certificate_not_issued",
-                f"Server {self._settings.node} can't renew its certificates: {cause}.",
-                f"Mend that. The server tries again every {CHECK_EVERY_S:g} s.",
-            )
+            note(self._settings.node, failure, _RENEWAL)
 
 
 def _wanted(settings: ServerSettings) -> list[_Wanted]:

@@ -18,6 +18,7 @@ _SHOWN_MAX: Final = 5
 
 def narrowed_tokens(authorizer: Authorizer) -> Iterator[Problem]:
     """Yield warnings of tokens whose requests keep being refused after their change or end."""
+    yield from _expired_logins(authorizer)
     lasting = authorizer.denials.after_changes.lasting()
     for (accessor, index), cause in sorted(lasting.items())[:_SHOWN_MAX]:
         principal = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
@@ -30,7 +31,29 @@ def narrowed_tokens(authorizer: Authorizer) -> Iterator[Problem]:
                 rules if principal else owner,
                 warning=True,
                 part=accessor,
+                about=(f"token {accessor}",),
             )
+
+
+def _expired_logins(authorizer: Authorizer) -> Iterator[Problem]:
+    """Yield the auth methods whose expired tokens are still sent, or held for a registration."""
+    uses = authorizer.denials.expired_logins
+    for secret in authorizer.held_secrets() if authorizer.mode is Mode.ENFORCE else ():
+        token = authorizer.principals.accepted.get(hash_secret(secret))
+        if token and token.is_expired_login(authorizer.now_ms()):
+            uses.note((token.origin.method, token.accessor), "registrations")
+    methods = {method: use for (method, _), use in sorted(uses.lasting().items())}
+    for method, use in islice(methods.items(), _SHOWN_MAX):
+        yield Problem(
+            "login_token_expired",
+            f"Tokens of the auth method {method} have reached its MaxTokenTTL, and {use} still "
+            "use them.",
+            "Let their programs log in again. For programs that log in only once, remove "
+            f"--max-token-ttl with `sudo raftreg acl auth-method update {method}`.",
+            warning=True,
+            part=method,
+            about=(f"auth-method {method}",),
+        )
 
 
 class HeldTokens:

@@ -18,6 +18,7 @@ from raftreg_agent.api.health import HealthRoutes
 from raftreg_agent.api.identity import IdentityRoutes
 from raftreg_agent.api.identity_json import Stats
 from raftreg_agent.api.problems import ProblemRoutes
+from raftreg_agent.api.work import WorkRoutes
 from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.ca_routes import ConnectRoutes
@@ -53,6 +54,7 @@ def agent_routes(
         ServiceRoutes(local, watches_max),
         HealthRoutes(local),
         ProblemRoutes(local),
+        WorkRoutes(local),
         ChaosRoutes(local),
         Administration(local, catalog, join),
         ConnectRoutes(local.certificates, local.client, entries),

@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 import structlog
 
 from raftreg.model import Status
+from raftreg.problems import work
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg_agent.checks.machine import TTL_EXPIRED
 
 PERIOD_S: Final = 10.0
 #: Lines in a period, for one check and for all.
@@ -62,6 +64,10 @@ class ChangeLog:
     def changed(self, node: str, check: CheckDefinition, status: Status, output: str) -> None:
         """Log a new status. Call it in the running loop."""
         key = node, check.check_id
+        if status is Status.CRITICAL and output.startswith(TTL_EXPIRED):
+            name = _printable(f"The check {check.check_id} of {node}")
+            kind = work.HEARTBEAT._replace(quiet_s=max(work.HEARTBEAT.quiet_s, 4 * check.ttl_s))
+            work.note(name, "its heartbeats come later than its TTL", kind)
         held = self._held.get(key)
         change = _Change(node, check, status, output, held.skipped + 1 if held else 0)
         if self._lines[key] < CHECK_LINES and self._lines_total < ALL_LINES:

@@ -1,7 +1,7 @@
 """Admission of requests at an agent (ADR 51). Lease, checks and view need none."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from typing import Any, ClassVar, Final
 
@@ -12,7 +12,8 @@ from raftreg.http.overload.kinds import Flow, Kind
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.listening.turns import StepQueue
 from raftreg.problems import Problem
-from raftreg.problems.thresholds import Failures
+from raftreg.problems.work import Kind as WorkKind
+from raftreg.problems.work import note
 from raftreg.runtime.slices import SLICE_S
 
 #: Longer than at a server: the client has no other agent to ask.
@@ -34,6 +35,14 @@ LONG_WAIT_S: Final = 0.5
 
 #: The kind of the request that has started a task; None if it did not have to wait.
 _kind: Final = ContextVar[Kind | None]("kind", default=None)
+_OVERLOAD: Final = WorkKind(
+    Problem(
+        "agent_overloaded",
+        "The agent is overloaded: {cause}.",
+        "Find the program that sends the most requests (docs/operations/overload.md).",
+        warning=True,
+    )
+)
 
 
 class _Running:
@@ -76,7 +85,6 @@ class AgentAdmission(Admission):
         self._forwarded = forwarded
         self._running: dict[Flow, _Running] = {}
         self._updated_s = now()
-        self._overload = Failures[None](now)
 
     def is_open(self) -> bool:
         """Return whether a request may start now."""
@@ -94,23 +102,13 @@ class AgentAdmission(Admission):
         await self.steps.paced(work, _kind.get())
 
     def look(self) -> None:
-        """Collect the facts for `problems`. Call this every few seconds."""
+        """Note an overload. Call this every few seconds."""
         queue, reason = self._queues[ORDINARY], self.signs.reason
         if queue and self._waited_s - queue.oldest.arrived_s >= LONG_WAIT_S:
             subject = queue.oldest.flow.kind.subject
             reason = f"requests {subject and f'for /v1/{subject} '}wait for their turn"
         self._full()  # forgets the requests that have ended
-        self._overload.note(None, reason)
-
-    def problems(self) -> Iterator[Problem]:
-        """Yield a warning if the overload lasts."""
-        for reason in self._overload.lasting().values():
-            yield Problem(
-                "agent_overloaded",
-                f"The agent is overloaded: {reason}.",
-                "Find the program that sends the most requests (docs/operations/overload.md).",
-                warning=True,
-            )
+        note("", reason, _OVERLOAD)
 
     def _rank(self, target: str) -> int:
         return ORDINARY

@@ -51,6 +51,5 @@ def setup(
             router.forget_routes()
 
     access.on_change(rights_changed)
-    parts.problems(admission.problems)
     local.watch.looks.append(admission.look)
     return FastPath(router, admission, meter)

@@ -2,36 +2,34 @@
 
 import errno
 import socket
-from collections.abc import Callable, Iterator
 from ipaddress import ip_address
+from typing import Final
 
 from raftreg.problems import Problem
-from raftreg.problems.thresholds import Failures
+from raftreg.problems.work import Kind, note
+
+_LOST: Final = Kind(
+    Problem(
+        "address_lost",
+        "The host no longer has the address {name}, but still announces it: other hosts can't "
+        "reach its services.",
+        "Give it that address again. Or restart this process and then its sidecars, after "
+        "correcting `advertise` if it is set.",
+    )
+)
 
 
 class OwnAddress:
     """Watches an address. One that no interface ever had, as behind NAT, is no problem."""
 
-    def __init__(self, address: str, now: Callable[[], float]) -> None:
+    def __init__(self, address: str) -> None:
         self._address, self._was_here = address, False
-        self._failures = Failures[None](now)
 
     def look(self) -> None:
         """Test the address once."""
         if (is_here := is_assigned(self._address)) is not None:
             self._was_here |= is_here
-            self._failures.note(None, "lost" if self._was_here and not is_here else "")
-
-    def problems(self) -> Iterator[Problem]:
-        """Yield a problem while the address stays away."""
-        if self._failures.lasting():
-            yield Problem(
-                "address_lost",
-                f"The host no longer has the address {self._address}, but still announces it: "
-                "other hosts can't reach its services.",
-                "Give it that address again. Or restart this process and then its sidecars, after "
-                "correcting `advertise` if it is set.",
-            )
+            note(self._address, "lost" if self._was_here and not is_here else "", _LOST)
 
 
 def is_assigned(address: str) -> bool | None:

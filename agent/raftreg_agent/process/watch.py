@@ -32,11 +32,10 @@ class ProcessWatch:
 
     def __init__(self, settings: AgentSettings, host: Host, now: Callable[[], float]) -> None:
         self._settings, self._state, self._registrations = settings, host.state, host.registrations
-        self._address = OwnAddress(host.state.node.address, now)
         self.addresses = host.addresses
         self._defined: set[str] | None = None
         self.limits, self.start_files = ProcessLimits(now), StartFiles(now, self._dropped)
-        self.looks: list[Callable[[], None]] = [self._address.look]
+        self.looks: list[Callable[[], None]] = [OwnAddress(host.state.node.address).look]
         self.reload_error = ""
         self.start_files.checks.append(self._read_definitions)
         if settings.data_dir:
@@ -56,7 +55,6 @@ class ProcessWatch:
     def problems(self) -> Iterator[Problem]:
         """Yield the present problems."""
         settings = self._settings
-        yield from self._address.problems()
         yield from self.addresses.problems()
         yield from self.limits.problems()
         yield from self.start_files.problems(self.reload_error)

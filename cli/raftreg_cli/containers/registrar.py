@@ -15,6 +15,7 @@ import structlog
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.agent import AgentAPI
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
+from raftreg.problems.work import STANDING, note
 from raftreg.runtime.clock import Clock
 from raftreg_cli.containers.container import Container, is_stop_signal
 from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, Info, explain
@@ -274,6 +275,7 @@ class Registrar:
 
     def _note_outage(self, side: str, error: str) -> None:
         """Log the start of an outage once, and its end, which an empty `error` means."""
+        note(f"The connection to the {side}", error, STANDING)
         if error and side not in self._outages:
             self._outages.add(side)
             _log.warning("connection_failed", to=side, error=error)

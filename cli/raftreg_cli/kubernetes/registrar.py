@@ -14,6 +14,7 @@ import structlog
 
 from raftreg.client.retry import Backoff
 from raftreg.errors import RaftregError
+from raftreg.problems.work import note
 from raftreg_cli.kubernetes.api import NODES, SERVICES, SLICES, Kubernetes, path_of
 from raftreg_cli.kubernetes.exporter import Exporter
 from raftreg_cli.kubernetes.importer import Importer
@@ -57,6 +58,7 @@ class Registrar:
             error = await self._until_failure()
             if isinstance(error, NameTaken):
                 raise error
+            note("The registrar", str(error))
             if client.clock.monotonic() - began_at > _STEADY_S:
                 failures, self._logged_failure = 0, ""
             if str(error) != self._logged_failure:

@@ -13,7 +13,9 @@ import click
 
 from raftreg.client.acl import Row
 from raftreg.client.api import RegistryClient
+from raftreg.client.work_reports import note_error
 from raftreg.errors import ConfigurationError, Forbidden, IssuerDown, RaftregError
+from raftreg.problems.work import note
 from raftreg.runtime.durable import replacing
 from raftreg.wording import duration_text
 from raftreg_cli.login.jwt_source import JwtSource
@@ -94,11 +96,13 @@ class TokenKeeper:
             try:
                 await self.log_in()
             except RaftregError as error:
+                note_error("Renewing the token", error)
                 if self._now() >= warned_s + CHECK_S:
                     warned_s, left_s = self._now(), self._ends_s - self._now()
                     end = f"expires in {duration_text(left_s)}" if left_s > 0 else "has ended"
                     _warn(f"the token was not renewed, and {end}: {error.message}")
             else:
+                note("Renewing the token", "")
                 if warned_s > -math.inf:
                     _warn("the token was renewed")
                 warned_s = -math.inf

@@ -20,6 +20,7 @@ from raftreg.client.records import kv_entries
 from raftreg.core.migration.shared_keys import SharedKeys
 from raftreg.errors import Conflict, RaftregError
 from raftreg.model import KVEntry
+from raftreg.problems.work import note
 from raftreg_cli.batches import batches, json_bytes
 from raftreg_cli.migration.key_owners import CONSISTENT, KeyOwners, Owners, OwnersChanged
 from raftreg_cli.migration.key_plan import (
@@ -68,6 +69,7 @@ class KeyCopier:
                     await self._run(group)
                 except RaftregError as error:
                     _log.warning("key_owners_not_read", reason=error.message)
+                    note("Reading the owners of keys", error.message)
                     await asyncio.sleep(_CHANGE_S_MAX)
 
     async def _run(self, group: asyncio.TaskGroup) -> None:
@@ -118,6 +120,7 @@ class KeyCopier:
                 except RaftregError as error:
                     if not isinstance(error, OwnersChanged):  # then this task ends soon
                         _log.warning("keys_not_copied", prefix=prefix, reason=error.message)
+                        note(f"Copying the keys below {prefix}", error.message)
                     await self._consul.pause(_ROUND)
                     continue
                 await asyncio.sleep(min(number * _PAUSE_PER_KEY_S, _PAUSE_S_MAX))

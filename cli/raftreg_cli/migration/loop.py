@@ -18,6 +18,7 @@ import structlog
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
 from raftreg.model import BRIDGE_TIMES
+from raftreg.problems.work import note
 from raftreg_cli.migration.held import Gaps, missing
 from raftreg_cli.migration.hosts import Hosts
 from raftreg_cli.migration.plan import Plan, Side, compare
@@ -218,6 +219,7 @@ class Bridge:
     def _note(self, side: Side, transaction: Transaction, refusal: str) -> None:
         """Log the outcome of a transaction."""
         fields = {"registry": side.value, "node": transaction.node}
+        note(f"Copying {transaction.node} to {side.value}", refusal)
         if self._refusals.is_news((side, transaction.node), refusal):
             _log.warning("copy_refused", reason=refusal, **fields)
         elif not refusal:

@@ -18,6 +18,7 @@ from raftreg.client.http import FILTERED_HEADER, Response
 from raftreg.client.records import duration_text
 from raftreg.errors import ConfigurationError, Forbidden, NoLeader, RaftregError, Unreachable
 from raftreg.model import BRIDGE_TIMES
+from raftreg.problems.work import note
 from raftreg.schema.servers import HTTP_META
 from raftreg_cli.migration.hosts import SERVER_SERVICE, Hosts, Row, hosts_of
 from raftreg_cli.migration.plan import Side
@@ -205,8 +206,10 @@ class Registry:
             except RaftregError as error:
                 self.hosts = None
                 _log.warning("registry_not_read", registry=self.side.value, reason=error.message)
+                note(f"Reading the catalog of {self.side.value}", error.message)
                 await self.client.pause(_ROUND)
                 continue
+            note(f"Reading the catalog of {self.side.value}", "")
             await asyncio.sleep(min(len(hosts) * _PAUSE_PER_HOST_S, _PAUSE_S_MAX))
             if self.index == after:  # a server may not have waited
                 await self.client.pause(0)

@@ -56,7 +56,6 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
     def problems() -> Iterator[Problem]:
         yield from certificate_problems("Raft", replica.certificate_ends(), clock.wall())
         yield from refused_peers(settings.node, replica.transport.refusals())
-        yield from certificates.problems()
         if certificates.is_rotating:
             yield _ROTATING
 

@@ -23,9 +23,10 @@ from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.http.access.exposure import open_api
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
+from raftreg.problems.work import watch_work
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.remote.forwarding.other_datacenters import DatacenterClient
-from raftreg.runtime.background import keep_running, watch_crashes
+from raftreg.runtime.background import keep_running
 from raftreg.runtime.clock import Clock, new_id
 from raftreg.server.access.start_check import require_no_surprise
 from raftreg.server.app import RegistryServer
@@ -283,7 +284,7 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     """Let the agent of this host also watch the server."""
     agent.problems.add_source(parts.problems)
     agent.problems.add_source(lambda: open_api(parts.settings, parts.machine.state.acl.settings))
-    agent.problems.add_source(watch_crashes(agent.now))
+    agent.problems.add_source(watch_work(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
     agent.problems.add_source(partial(narrowed_tokens, server.context.authorizer))
     agent.problems.add_source(server.context.meter.lookups.problems)

@@ -13,9 +13,11 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.liveness import program_check
 from raftreg.client.options import equals, segment
+from raftreg.client.work_reports import note_error
 from raftreg.errors import NotFound, RaftregError, Rejected
 from raftreg.model import Check, Status
 from raftreg.problems import installation
+from raftreg.problems.work import note
 from raftreg.runtime.clock import new_id
 from raftreg_cli.commands.definition import ServiceOptions, definition
 
@@ -94,7 +96,9 @@ class Instance:
             try:
                 await self._update()
                 is_logged = False
+                note("The registration", "")
             except RaftregError as error:
+                note_error("The registration", error)
                 if not is_logged:
                     _log.warning("not_registered", service=self._body["ID"], reason=error.explained)
                 is_logged, wait_s = True, RETRY_S if transient(error) else HEARTBEAT_S

@@ -38,6 +38,12 @@ class Ended(msgspec.Struct, frozen=True):
     timed_out: bool = False
     errors: str = ""
 
+    def failure(self, program: str) -> str:
+        """Describe a failure without the output; "" after a success."""
+        if self.timed_out:
+            return f"{program} was stopped at its time limit"
+        return f"{program} exited with code {self.code}" if self.code else ""
+
 
 async def invoke(
     arguments: Sequence[str],

@@ -9,7 +9,9 @@ from typing import Any
 import structlog
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.work_reports import note_error
 from raftreg.errors import Forbidden, RaftregError
+from raftreg.problems.work import note
 from raftreg_cli.template.functions import Query, watch
 
 #: Time without a response after which a warning is logged. The query is still repeated.
@@ -73,6 +75,7 @@ class Follower:
             except RaftregError as error:
                 if self._patience_s is not None:
                     raise
+                note_error(f"Reading {query!r}", error)
                 if isinstance(error, Forbidden):
                     self._refused.add(query)
                 allowed_total = self._allowed_total
@@ -92,6 +95,7 @@ class Follower:
                 if query in self._refused:
                     self._refused.remove(query)
                     self._allowed_total += 1
+                    note(f"Reading {query!r}", "")
                 if query not in self._results or self._results[query] != change.value:
                     self._results[query] = change.value
                     self._changed(query)

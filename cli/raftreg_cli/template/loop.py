@@ -13,10 +13,13 @@ from typing import assert_never
 
 import jinja2.debug  # noqa: F401  # Jinja would import it at the first error in a template
 import structlog
+from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
+from raftreg.client.work_reports import cause_of
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.problems.work import AT_CHANGES, STANDING, Kind, note
 from raftreg.runtime.clock import Clock
 from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.template import files
@@ -106,6 +109,10 @@ class Job:
         self.settled = False
         self.shown: bytes | None = None
 
+    def note(self, step: str, cause: str, kind: Kind = AT_CHANGES) -> None:
+        """Record the result of a step; `cause` is "" for a success."""
+        note(f"{step} {self.spec.destination}", cause, kind)
+
 
 class Loop:
     """Keeps the files of a plan up to date.
@@ -139,7 +146,7 @@ class Loop:
         self._once = once
         self._dry = dry
         self._jobs: list[Job] = []
-        self._commands: dict[Argv, tuple[float, Attempts]] = {}
+        self._commands: dict[Argv, tuple[Spec, Attempts]] = {}
         self._wake = asyncio.Event()
         self._stopping = False
         self._reloading = False
@@ -186,7 +193,9 @@ class Loop:
     def _schedule(self, spec: Spec) -> None:
         """Let a template's command run in this round. Equal commands run once."""
         attempts = Attempts(self._clock.monotonic())
-        self._commands[spec.command] = (spec.command_timeout_s, attempts)
+        if before := self._commands.get(spec.command):  # its failures keep their name
+            spec = replace(spec, destination=before[0].destination)
+        self._commands[spec.command] = (spec, attempts)
 
     def _changed(self, query: Query) -> None:
         """Schedule the templates that use a query whose result has changed."""
@@ -224,10 +233,15 @@ class Loop:
         """Replace plan and templates. If one is invalid, log it and keep the old ones."""
         self._reloading = False
         try:
-            self._jobs = self._load()
+            before, self._jobs = self._jobs, self._load()
         except RaftregError as error:
             _log.error("not_reloaded", reason=error.message)
+            note("The reload", cause_of(error), STANDING)
         else:
+            note("The reload", "")
+            for job in before:
+                job.note("Rendering", "")
+                job.note("Writing", "")
             self._resume_commands()
             _log.info("reloaded", templates=len(self._jobs))
 
@@ -258,7 +272,9 @@ class Loop:
                 if self._once:
                     raise ConfigurationError(found.message)
                 _log.error("not_rendered", file=str(job.spec.destination), reason=found.logged)
+                job.note("Rendering", found.logged, STANDING)
             case Complete():
+                job.note("Rendering", "")
                 job.complete = True
                 job.text = found.text
                 job.attempts = Attempts(self._clock.monotonic())
@@ -278,7 +294,9 @@ class Loop:
                 succeeded = False
                 job.attempts.failed(self._clock.monotonic(), self._rng)
                 _log.error("not_written", file=str(job.spec.destination), reason=str(problem))
+                job.note("Writing", str(problem))
             else:
+                job.note("Writing", "")
                 job.text, job.settled = None, True
         return succeeded
 
@@ -328,10 +346,11 @@ class Loop:
     async def _run_commands(self) -> bool:
         """Run the commands that are due, once each for all files; return False when one failed."""
         succeeded = True
-        for command, (timeout_s, attempts) in list(self._commands.items()):
+        for command, (spec, attempts) in list(self._commands.items()):
             if attempts.due_at > self._clock.monotonic():
                 continue
-            ended = await self._invoke(command, timeout_s)
+            ended = await self._invoke(command, spec.command_timeout_s)
+            note(f"The command of {spec.destination}", ended.failure(command[0]), AT_CHANGES)
             fields = {"program": command[0], "code": ended.code}
             if ended.code == 0 and not ended.timed_out:
                 del self._commands[command]

@@ -7,6 +7,7 @@ from typing import Any
 import click
 import msgspec
 
+from raftreg.problems.work import AT_CHANGES, note
 from raftreg.runtime import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
@@ -157,6 +158,7 @@ class _Watcher:
             extra_env={"RAFTREG_INDEX": str(index), "CONSUL_INDEX": str(index)},
             timeout_s=self._timeout_s,
         )
+        note("The handler", ended.failure(self._handler[0]), AT_CHANGES)
         if problem := _problem(ended):
             click.echo(f"raftreg watch: the handler {problem}", err=True)
         return ended.code

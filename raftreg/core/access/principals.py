@@ -20,6 +20,7 @@ from raftreg.core.access.records import (
     AclSettings,
     AclToken,
     Grants,
+    Origin,
     hash_secret,
     row_topic,
 )
@@ -115,6 +116,18 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         return self._elsewhere[name]
 
 
+class Accepted(msgspec.Struct, frozen=True):
+    """Facts about a token that outlast it, for the texts of problems; see `AclToken`."""
+
+    accessor: str
+    origin: Origin
+    expires_ms: int
+
+    def is_expired_login(self, now_ms: int) -> bool:
+        """Return whether a login has made it, and its lifetime is over."""
+        return bool(self.origin.method) and 0 < self.expires_ms <= now_ms
+
+
 class _Known(msgspec.Struct):
     """A principal with the rows from which it was made.
 
@@ -142,12 +155,12 @@ class Principals:
 
     Attributes:
         used: Accessors of the tokens of logins and people that were found by their secret.
-        accepted: Accessors of the last valid tokens that were new here, by the hash of the secret.
+        accepted: The last valid tokens that were new here, by the hash of the secret.
     """
 
     def __init__(self, table: Callable[[], AclTable], datacenter: str) -> None:
         self.used: set[str] = set()
-        self.accepted: dict[bytes, str] = {}
+        self.accepted: dict[bytes, Accepted] = {}
         self._find_table = table
         self._datacenter = datacenter
         #: The rules of policies by their text, and other large sets by their rules.
@@ -205,7 +218,9 @@ class Principals:
                     known.principal, expires_ms=end_ms, is_former=True, _elsewhere={}
                 )
             self._known.put(token.accessor, known, _PRINCIPAL_BYTES + _ROW_BYTES * len(rows))
-            self.accepted[token.secret_hash] = token.accessor
+            self.accepted[token.secret_hash] = Accepted(
+                token.accessor, token.origin, token.expires_ms
+            )
             if len(self.accepted) > ACCEPTED_MAX:
                 del self.accepted[next(iter(self.accepted))]
         known.generation = table.generation

@@ -6,7 +6,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from raftreg.core.access.principals import Principal
+from raftreg.core.access.principals import Accepted, Principal
 from raftreg.core.access.rights import Level, Resource
 from raftreg.problems import SETTLE_S
 from raftreg.problems.thresholds import Failures
@@ -80,11 +80,13 @@ class Denials:
     Attributes:
         after_changes: Refusals of tokens whose rights have changed, by accessor and that index;
             the index is 0 for a token that has ended.
+        expired_logins: Uses of expired tokens of logins, by auth method and accessor.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self.after_changes = Failures[tuple[str, int]](lambda: now_ms() / 1000, SETTLE_S)
+        self.expired_logins = Failures[tuple[str, str]](lambda: now_ms() / 1000)
         #: Number of denials and time of the last one, in the order of that time.
         self._groups: OrderedDict[_Group, tuple[int, int]] = OrderedDict()
 
@@ -105,10 +107,12 @@ class Denials:
             key = principal.accessor, principal.changed_index
             self.after_changes.note(key, f"its rights have changed, and lack {permission}")
 
-    def ended(self, accessor: str | None) -> None:
-        """Note a request with an invalid token. `accessor` is None unless it was valid before."""
-        if accessor:
-            self.after_changes.note((accessor, 0), "it has expired, or was deleted")
+    def ended(self, token: Accepted | None) -> None:
+        """Note a request with an invalid token. `token` is None unless it was valid before."""
+        if token and token.is_expired_login(self._now_ms()):
+            self.expired_logins.note((token.origin.method, token.accessor), "requests")
+        elif token:
+            self.after_changes.note((token.accessor, 0), "it has expired, or was deleted")
 
     def forget(self, source: str) -> None:
         """Drop the denials of a source that has another token now."""

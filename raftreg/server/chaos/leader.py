@@ -42,6 +42,7 @@ from raftreg.mesh.chaos.measure import WINDOW_S, ServiceCalls, Window, attempts,
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order
 from raftreg.mesh.chaos.schedule import choose, experiment_id, in_hours, is_due, last_minute
 from raftreg.model import ConfigEntry
+from raftreg.problems.work import note
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place
@@ -268,6 +269,7 @@ class ChaosLeader:
             includes = in_hours(cluster)
         except InvalidRequest as error:  # another server knows this time zone
             _log.warning("schedules_not_followed", reason=error.message)
+            note("Following the schedules of chaos experiments", error.message)
             return
         for service in sorted(self._seen.followed):
             schedule = chaos_settings(config, service).schedule

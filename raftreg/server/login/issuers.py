@@ -79,10 +79,11 @@ class Issuers:
                     "issuer_unavailable",
                     f"Server {node} can't use {url.partition('?')[0]}, the issuer of the auth "
                     f"method {row.name}: {cause}. Logins at this server {effect}.",
-                    f"Check the issuer, the network and the proxy settings of {node}, and "
+                    f"Request that URL from {node}, and compare it with "
                     f"`sudo raftreg acl auth-method read {shlex.quote(row.name)}`.",
                     warning=not stops_logins,
                     part=row.name,
+                    about=(f"auth-method {row.name}",),
                 )
 
     def _refresh(self) -> None:

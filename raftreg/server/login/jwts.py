@@ -45,6 +45,10 @@ class BadJwt(Forbidden):
         return BadJwt(self._in_full)
 
 
+class WrongClaim(BadJwt):
+    """The issuer has signed a JWT, but its audience or its issuer is not that of the method."""
+
+
 class Key(NamedTuple):
     """A public key of an issuer. `id` is its `kid`; "" if it has none."""
 
@@ -152,7 +156,7 @@ def _refusal(error: Exception, text: str, config: JwtConfig) -> BadJwt:
 
     def differs(cause: str, claim: str, expected: Sequence[str]) -> BadJwt:
         found = jwt.decode(text, options={"verify_signature": False}).get(claim)
-        return BadJwt(cause, f"expected {shown(expected)}, found {shown(found)}")
+        return WrongClaim(cause, f"expected {shown(expected)}, found {shown(found)}")
 
     if isinstance(error, jwt.InvalidAudienceError) or missing == "aud":
         return differs("has no audience (aud) that is in BoundAudiences", "aud", config.audiences)

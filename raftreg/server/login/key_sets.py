@@ -18,7 +18,8 @@ from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import JwtConfig
 from raftreg.server.login.issuer_client import IssuerClient, Outage, Unavailable, Unusable, cause_of
 
-REFRESH_S: Final = 600.0
+#: Short enough that `status` soon names a server that can't reach the issuer.
+REFRESH_S: Final = 60.0
 #: Least time between two fetches that logins cause. A login's wait includes it.
 REFETCH_S: Final = 2.0
 #: Time for which keys count while their issuer is down.

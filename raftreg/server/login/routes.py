@@ -22,9 +22,10 @@ from raftreg.errors import (
     RaftregError,
 )
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
+from raftreg.http.connection_kind import is_from_this_host
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
-from raftreg.http.request_origin import recorded_address
+from raftreg.http.request_origin import agent_of, recorded_address
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.raft.api import RequestId
@@ -43,14 +44,17 @@ from raftreg.server.login.configs import Config, JwtConfig, config_of
 from raftreg.server.login.issuer_client import Unavailable
 from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.json import DryRunJson, LoginBody, RuleResultJson, description_of
-from raftreg.server.login.jwts import JWT_BYTES_MAX, BadJwt, check_form, missing_claims
+from raftreg.server.login.jwts import JWT_BYTES_MAX, BadJwt, WrongClaim, check_form, missing_claims
 from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id, write_head
+from raftreg.wording import listed
 
 #: Logins with one JWT, in a minute at one server.
 REPEATS_MAX: Final = 100
 _JWTS_MAX: Final = 65_536
 _SUBJECT_CHARS_MAX: Final = 256
 _ATTEMPTS: Final = 4
+#: Platforms wait minutes before they start a failed workload again.
+_HOST_QUIET_S: Final = 300.0
 #: Longer than a client repeats a request.
 _SECRETS_KEPT_S: Final = 60.0
 _ERRORS: Final = {
@@ -88,25 +92,37 @@ class Logins(AclEndpoints):
         self._issuers = issuers
         self._secrets = RecentSecrets(context.leader, context.clock, b"login", _SECRETS_KEPT_S)
         self._sent = RecentCounts(context.clock.monotonic, REPEATS_MAX, _JWTS_MAX, shares=False)
-        #: By `_key`.
-        self._failures = Failures[tuple[str, int]](context.clock.monotonic)
+        #: By `_key` and the host of the logins; "" stands for all.
+        self._failures = Failures[tuple[tuple[str, int], str]](context.clock.monotonic)
         self._refusals = RecentCounts(context.clock.monotonic)
 
     def problems(self) -> Iterator[Problem]:
         """Yield the issuers that fail, and the auth methods that keep refusing all logins."""
         node = self._context.settings.node
         yield from self._issuers.problems(node)
-        for key, cause in sorted(self._failures.lasting().items()):
-            if key == self._key(name := key[0]):
-                read = f"`sudo raftreg acl auth-method read {shlex.quote(name)}`"
-                shown = read if name else "`sudo raftreg acl auth-method list`"
-                yield Problem(
-                    "logins_failing",
-                    f"Logins by {name or 'an unknown auth method'} keep failing at server {node}: "
-                    f"{cause}.",
-                    f"Compare the logins with {shown} and `sudo raftreg acl binding-rule list`.",
-                    part=name,
-                )
+        methods: dict[str, dict[str, str]] = {}
+        for (key, host), cause in sorted(self._failures.lasting().items()):
+            if key == self._key(key[0]):
+                methods.setdefault(key[0], {})[host] = cause
+        for name, causes in methods.items():
+            read = f"`sudo raftreg acl auth-method read {shlex.quote(name)}`"
+            shown = read if name else "`sudo raftreg acl auth-method list`"
+            hosts = "" if "" in causes else f" from {listed(list(causes))}"
+            yield Problem(
+                "logins_failing",
+                f"Logins by {name or 'an unknown auth method'}{hosts} keep failing at server "
+                f"{node}: {causes[min(causes)]}.",
+                f"Compare the logins with {shown} and `sudo raftreg acl binding-rule list`.",
+                part=name,
+                about=(f"auth-method {name}",) if name else (),
+            )
+
+    def _note(self, request: web.Request, key: tuple[str, int], cause: str) -> None:
+        """Note the result for a verified JWT at its host, whose failures no other host ends."""
+        is_local = is_from_this_host(request.transport)
+        host = agent_of(request) or (self._context.settings.node if is_local else "")
+        if host in self._context.machine.state.catalog.nodes:
+            self._failures.note((key, host), cause, quiet_s=_HOST_QUIET_S)
 
     def _key(self, name: str) -> tuple[str, int]:
         """Return name and revision of a method, so that a change ends its series of failures.
@@ -147,10 +163,13 @@ class Logins(AclEndpoints):
             except Forbidden as error:
                 refuses_all = decision is not None and not decision.rules
                 client = None if refuses_all else recorded_address(request)
-                self._failures.note(key, error.message, client)
+                self._failures.note((key, ""), error.message, client)
+                if decision is not None or isinstance(error, WrongClaim):
+                    self._note(request, key, error.message)
                 raise
             if reply is not None:
-                self._failures.note(key, "")
+                self._failures.note((key, ""), "")
+                self._note(request, key, "")
                 return reply
             request_id = None
         raise NotProposed("the rules of this auth method keep changing: try again")

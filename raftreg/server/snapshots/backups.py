@@ -87,8 +87,8 @@ class Backups:
         now_s, problem = self._clock.monotonic(), self._failure
         if not problem and now_s - self._due_s > OVERDUE_S:
             problem = (
-                f"a backup is overdue by {(now_s - self._due_s) / 60:.0f} minutes. Check that this "
-                f"server has a leader, and that the disk of {self._settings.backup.dir} responds."
+                f"a backup is overdue by {(now_s - self._due_s) / 60:.0f} minutes. No attempt to "
+                f"write it to {self._settings.backup.dir} has ended."
             )
         age_s = None if self._newest_s is None else now_s - self._newest_s
         return BackupReport(age_s=age_s, problem=problem)

@@ -15,6 +15,7 @@ from raftreg.http.link import Link
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.overload.signs import Overloaded
 from raftreg.problems.thresholds import LASTING_S
+from raftreg.problems.work import watch_work
 from raftreg.runtime.clock import ManualClock
 from raftreg.server.writes import Writes
 from raftreg_agent.fastpath import admission
@@ -158,20 +159,20 @@ async def test_stalled_uploads_are_few_and_make_room():
 
 async def test_lasting_overload_is_refused_and_named():
     async with listening() as host:
-        host.cost_s = 0.1
+        host.cost_s, problems = 0.1, watch_work(host.clock.monotonic)
         clients = host.send(LOOKUP, 400)
         await host.until(lambda: status(clients[30]))
         for _ in range(3):
-            assert not list(host.admission.problems())
+            assert not list(problems())
             host.admission.look()
             host.clock.advance(LASTING_S)
-        (problem,) = host.admission.problems()
+        (problem,) = problems()
         assert (problem.code, "/v1/health" in problem.fact) == ("agent_overloaded", True)
         await host.until(lambda: all(map(status, clients)))
         assert set(map(status, clients)) == {200, 429}
         assert b"This agent is overloaded" in clients[200].transport.written
         host.admission.look()
-        assert not list(host.admission.problems())
+        assert not list(problems())
 
 
 async def test_the_connection_that_was_idle_longest_makes_room():

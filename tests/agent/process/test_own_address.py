@@ -1,7 +1,10 @@
 """A host that loses its address."""
 
+from contextvars import copy_context
+
 import pytest
 
+from raftreg.problems.work import watch_work
 from raftreg.runtime.clock import ManualClock
 from raftreg_agent.process import own_address
 
@@ -10,11 +13,12 @@ from raftreg_agent.process import own_address
 def test_only_an_address_that_the_host_had_can_be_lost(monkeypatch, looks, count):
     clock, results = ManualClock(), (each == "1" for each in looks)
     monkeypatch.setattr(own_address, "is_assigned", lambda _: next(results))
-    watch = own_address.OwnAddress("10.0.0.1", clock.monotonic)
+    watch, context = own_address.OwnAddress("10.0.0.1"), copy_context()
+    problems = context.run(watch_work, clock.monotonic)
     for _ in looks:
         clock.advance(5)
-        watch.look()
-    assert len(list(watch.problems())) == count
+        context.run(watch.look)
+    assert len(list(problems())) == count
 
 
 def test_a_name_is_not_resolved():

@@ -171,7 +171,7 @@ async def test_an_agent_without_servers_is_shown(
     nowhere = {"join": (f"127.0.0.1:{free_port()}",)}
     async with host(found, MANAGEMENT, **nowhere) as (app, shell):
         await until_codes(app, "no_server", "view_empty")
-        remedy = "Check that the servers run and serve their API on the network (`client`)"
+        remedy = "Run `raftreg status` on a server, and compare its address with `join`"
         await shown(shell, "n1 reaches no server", remedy, code=6)
 
 

@@ -12,6 +12,7 @@ from raftreg.server.login import issuer_client, key_sets
 from raftreg.server.login.problems import expiring_methods
 from raftreg.server.login.token_reviews import REFUSED_S, REVIEWS_MAX
 from raftreg.server.problems.rule import Moment
+from raftreg_agent.access.problems import narrowed_tokens
 from tests.server.access.test_routes import Acl
 from tests.server.login.conftest import issuer, log_in, set_up, signed
 from tests.support.waiting import eventually
@@ -304,6 +305,47 @@ async def test_refused_logins_are_a_problem_unless_one_client_may_be_at_fault(ru
     assert await after(signed(), "a", "a", "a") == ["logins_failing"]
     await acl.get("PUT binding-rule", RULE)
     assert await after("") == []
+
+
+async def test_a_wrong_audience_on_two_hosts_is_named_while_others_log_in(rule, acl):
+    method = await acl.get("GET auth-method/ci")
+    method["Config"]["BoundAudiences"] = ["raftreg"]
+    await acl.get("PUT auth-method/ci", method)
+    hosts = {"a1": "consul", "a2": "consul", "a3": "raftreg"}
+    for host in hosts:
+        await acl.get("PUT /v1/catalog/register", {"Node": host, "Address": "10.0.0.1"})
+
+    async def after_logins():
+        acl.api.advance(100)
+        for host, audience in hosts.items():
+            await log_in(acl, signed(aud=audience), **{"X-Raftreg-Agent": host})
+        return acl.api.server.context.own_problems.all()
+
+    assert await after_logins() == await after_logins() == []
+    (found,) = await after_logins()
+    assert (found.code, found.about) == ("logins_failing", ("auth-method ci",))
+    assert found.fact.startswith("Logins by ci from a1, a2 keep failing")
+    assert "audience (aud)" in found.fact
+    hosts.update(a1="raftreg", a2="raftreg")
+    assert await after_logins() == []
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+async def test_an_expired_token_that_is_still_in_use_names_its_method(rule, acl, is_held):
+    await acl.get("PUT auth-method/ci", await acl.get("GET auth-method/ci") | {"MaxTokenTTL": "1m"})
+    secret = (await log_in(acl))[1]["SecretID"]
+    authorizer, task = acl.api.server.context.authorizer, Acl(acl.api, secret)
+    await task.get("GET token/self")
+    acl.api.advance(60)
+    assert not list(narrowed_tokens(authorizer))
+    authorizer.held_secrets = lambda: [secret] * is_held
+    for _ in range(3):
+        acl.api.advance(10)
+        if not is_held:
+            await task.ask("GET token/self")
+        found = list(narrowed_tokens(authorizer))
+    assert [each.code for each in found] == ["login_token_expired"]
+    assert "auth method ci" in found[0].fact
 
 
 async def test_the_jwt_of_the_reviewer_expires(platform, acl):

@@ -215,7 +215,7 @@ async def test_a_server_without_a_leader_writes_nothing_and_is_overdue(host, mon
         assert await host.after(INTERVAL_S) == BackupReport(age_s=INTERVAL_S)
         report = await host.after(2 * OVERDUE_S)
     assert report.age_s == INTERVAL_S + 2 * OVERDUE_S
-    assert "overdue by 20 minutes. Check that this server has a leader" in report.problem
+    assert "overdue by 20 minutes. No attempt to write it" in report.problem
     assert host.saved() == [1, 2, 3]
     assert await host.after(0) == BackupReport(age_s=0.0)
 

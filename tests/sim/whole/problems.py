@@ -29,7 +29,12 @@ def demand_empty(scene: Scene) -> None:
 
     def left(found: list[dict]) -> list[str]:
         jumped = any(host.wall_jump_s for host in scene.hosts)
-        true = {"check_critical", "check_warning", *(["clock_off"] if jumped else [])}
+        true = {
+            "check_critical",
+            "check_warning",
+            "heartbeats_late",
+            *(["clock_off"] if jumped else []),
+        }
         return [each["Fact"] for each in found if each["Code"] not in true]
 
     _until_none(scene, left, scene.now + EMPTY_S, "still has")

@@ -1,0 +1,49 @@
+"""Long-running commands report their failures, without arguments and output of programs."""
+
+import os
+import signal
+
+import pytest
+
+from raftreg.client import work_reports
+from tests.cli.conftest import command_line
+
+FAILS = ("sh", "-c", "echo secret; exit 7")
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """Collect the failures in reports, and stop the command at the first one."""
+    found = []
+
+    async def send(outbox, attempts):
+        if failures := [(outbox._program, *row) for row in attempts if row[1]]:
+            if not found and outbox._program.startswith(("raftreg template", "raftreg watch")):
+                os.kill(os.getpid(), signal.SIGTERM)
+            found.extend(failures)
+
+    monkeypatch.setattr(work_reports._Outbox, "send", send)
+    monkeypatch.setattr(work_reports, "LOOK_EVERY_S", 0.01)
+    return found
+
+
+@pytest.mark.parametrize("command", [("lock", "jobs"), ("run", "--name", "jobs")])
+def test_the_exit_code_of_a_program_is_reported(raftreg_here, sent, command):
+    assert raftreg_here(*command, "--", "true").code == 0
+    assert raftreg_here(*command, "--", *FAILS).code == 7
+    assert sent == [(f"raftreg {command[0]} jobs", "Its program", "sh exited with code 7")]
+
+
+def test_a_template_reports_file_and_exit_code(raftreg_here, sent, tmp_path):
+    source, target = tmp_path / "in.j2", tmp_path / "out"
+    source.write_text("text")
+    raftreg_here("template", "--template", f"{source}:{target}:sh -c 'echo secret; exit 7'")
+    cause = "sh exited with code 7 (2 times in a row)"
+    assert sent[0] == (f"raftreg template {source}", f"The command of {target}", cause)
+
+
+def test_a_watch_reports_its_handler_after_the_second_change(raftreg_here, sent):
+    changes = ("sh", "-c", '"$@"; exit 7', "sh", *command_line("kv", "put", "k", "v"))
+    raftreg_here("watch", "--type", "key", "--key", "k", "--", *changes)
+    cause = "sh exited with code 7 (2 times in a row)"
+    assert sent[0] == ("raftreg watch k", "The handler", cause)
