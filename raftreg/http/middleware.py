@@ -156,8 +156,8 @@ async def _call(
         without_frames(error)
     except Exception as error:  # noqa: BLE001 - it must not end the process; logged in full
         _log.exception("request_failed", method=request.method, path=request.path)
-        if resource := request.match_info.route.resource:
-            work.note(f"The route {resource.canonical}", type(error).__name__)
+        resource = request.match_info.route.resource
+        work.note(f"The route {resource.canonical if resource else '*'}", type(error).__name__)
         response = text_response(INTERNAL_ERROR_TEXT, 500)
         status = 500
     finally:
