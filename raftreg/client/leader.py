@@ -11,6 +11,7 @@ from raftreg.client.failures import transient
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.requester import Requester
+from raftreg.client.work_reports import note_error, reporting
 from raftreg.errors import Conflict, InvalidRequest, LockLost, RaftregError
 
 _log = logging.getLogger(__name__)
@@ -39,19 +40,23 @@ class Campaign:
             with surviving(self._key):
                 await KVAPI(self._client).get(self._key)
         async with AsyncExitStack() as held:
-            for round_number in itertools.count(terms):
-                await self._client.pause(round_number)
-                try:
-                    await self._release_last()
-                    lock = Lock(self._client, self._key, self._options)
-                    self._last = await held.enter_async_context(lock)
-                    break
-                except Conflict, InvalidRequest:
-                    raise
-                except RaftregError as error:
-                    if error.message != logged:
-                        _log.warning("can't campaign for %r now: %s", self._key, error.explained)
-                    logged = error.message
+            async with reporting(self._client, f"RegistryClient.lead({self._key!r})"):
+                for round_number in itertools.count(terms):
+                    await self._client.pause(round_number)
+                    try:
+                        await self._release_last()
+                        lock = Lock(self._client, self._key, self._options)
+                        self._last = await held.enter_async_context(lock)
+                        break
+                    except Conflict, InvalidRequest:
+                        raise
+                    except RaftregError as error:
+                        if error.message != logged:
+                            _log.warning(
+                                "can't campaign for %r now: %s", self._key, error.explained
+                            )
+                        logged = error.message
+                        note_error("The campaign", error)
             yield lock
 
     async def _release_last(self) -> None:

@@ -9,7 +9,7 @@ it:
 """
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -91,6 +91,11 @@ def name_of(node: str, service_id: str = "") -> str:
 def drains_of(entries: ConfigTable) -> Mapping[str, Mapping[str, Drain]]:
     """Return all drains, by the host in lower case and then by `service_id`."""
     return entries.derived(DRAIN, _by_host)
+
+
+def all_drains(entries: ConfigTable) -> Iterator[Drain]:
+    """Yield the drains of the cluster."""
+    return (each for of_host in drains_of(entries).values() for each in of_host.values())
 
 
 def host_drain(entries: ConfigTable, node: str) -> Drain | None:

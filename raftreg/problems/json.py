@@ -144,6 +144,7 @@ class Reported(msgspec.Struct, frozen=True):
     warning: bool = False
     settles: bool = False
     about: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=ABOUT_MAX)] = ()
+    part: _Text = ""
 
 
 Report = Annotated[tuple[Reported, ...], msgspec.Meta(max_length=REPORTED_MAX)]
@@ -177,8 +178,10 @@ def report_of(problems: Iterable[Problem]) -> Report:
             each.warning,
             each.settles or each.public,
             tuple(map(_cut, each.about[:ABOUT_MAX])),
+            _cut(each.part),
         )
-        for each in problems
+        # Any user of the host can cause these, so they displace no other problem.
+        for each in sorted(problems, key=lambda each: each.code == "program_failing")
     )[:REPORTED_MAX]
 
 

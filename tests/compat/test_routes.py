@@ -20,6 +20,7 @@ EXCEPTIONS = {
     "PUT /v1/agent/check/hold/{id}": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",
     "GET /v1/agent/problems": "raftreg's own",
+    "PUT /v1/agent/work": "raftreg's own",
     "GET /v1/problems": "raftreg's own",
     "GET /v1/status/cluster": "raftreg's own",
     "GET /v1/status/ready": "raftreg's own",

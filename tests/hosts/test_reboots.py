@@ -30,7 +30,9 @@ async def test_a_parallel_loop_reboots_the_fleet_without_a_failed_call(cluster):
     await cluster.follow([enable])
     refused = await cluster["server-2"].attempt("sudo raftreg maint --enable")
     assert refused.code == 9
-    assert "api would have 0 healthy instances, and needs 1. In maintenance: host-1." in refused.output
+    assert (
+        "api would have 0 healthy instances, and needs 1. In maintenance: host-1." in refused.output
+    )
     await cluster.follow([disable])
 
     async def reboot(host):

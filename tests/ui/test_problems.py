@@ -47,7 +47,9 @@ async def test_a_change_is_shown_as_text(
     api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     time, undo = "2027-01-01T00:00:00Z", f"`{COMMAND}`"
-    change = EarlierChangeJson(index=1, time=time, text=MARKUP, by=MARKUP, values=(MARKUP,), undo=undo)
+    change = EarlierChangeJson(
+        index=1, time=time, text=MARKUP, by=MARKUP, values=(MARKUP,), undo=undo
+    )
     monkeypatch.setattr("raftreg.server.problems.routes.shown_changes", lambda *_: [change])
     api.server.context.own_problems.add_source(lambda: [Problem("broken", "It fails.", "")])
     await browser.open(f"{api.url}/ui/")
