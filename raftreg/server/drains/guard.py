@@ -13,7 +13,7 @@ from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.drains import Drain, drains_of
+from raftreg.core.drains import Drain, all_drains, drains_of
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.reach.endpoints import Endpoints, Instances, callable_instances, checks_of
@@ -69,9 +69,7 @@ def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentenc
     """
     found = []
     holders: dict[str, list[str]] = {}
-    for drain in (
-        each for of_host in drains_of(state.config).values() for each in of_host.values()
-    ):
+    for drain in list(all_drains(state.config)):
         for service in drain.services:
             holders.setdefault(fold(service), []).append(drain.node)
         yield
