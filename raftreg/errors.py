@@ -227,6 +227,10 @@ class LockLost(RaftregError):
     exit_code = 5
 
 
+class HandedOver(LockLost):
+    """The work under a lock has ended early, because its host is drained."""
+
+
 class NoPath(Rejected):
     """Another datacenter is not joined, or does not answer. The request had no effect."""
 

@@ -31,7 +31,7 @@ from raftreg.client.kv import KVAPI
 from raftreg.client.requester import Requester
 from raftreg.client.retry import Backoff
 from raftreg.client.sessions import SessionAPI, renewal
-from raftreg.errors import Conflict, LockLost, RaftregError
+from raftreg.errors import Conflict, HandedOver, LockLost, RaftregError
 from raftreg.model import LOCK_DELAY_S_MAX, SessionBehavior
 
 #: Marks keys that are locks, so that a lock does not overwrite data (Consul's value).
@@ -50,13 +50,6 @@ _RENEWAL_S_MAX = 10.0
 _DRAINED = "the host of its session is in maintenance"
 
 _log = logging.getLogger(__name__)
-
-
-class HandedOver(LockLost):
-    """The work under a lock has ended early, because its host is drained."""
-
-    def __init__(self, description: str) -> None:
-        super().__init__(f"{description} is handed over: {_DRAINED}")
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,7 +235,7 @@ class BaseLock(ABC):
         finally:
             self._on_renewal = lambda: None
         if limit.expired():
-            raise HandedOver(self._description)
+            raise HandedOver(f"{self._description} is handed over: {_DRAINED}")
 
     def _guard(self, guard: Coroutine[None, None, None]) -> None:
         """Run a coroutine that cancels the body when it raises an error."""
@@ -282,7 +275,7 @@ class BaseLock(ABC):
     async def _refuse_if_drained(self) -> None:
         """Raise `HandedOver` if the lock must not be taken now. The last renewal may be too old."""
         if self._options.hand_over and await self._renew() and self.draining:
-            raise HandedOver(self._description)
+            raise HandedOver(f"{self._description} is handed over: {_DRAINED}")
 
     async def _wait_out_drain(self) -> None:
         """Stop contending until the drain has ended. Raises `Conflict` if `wait_s` is 0."""

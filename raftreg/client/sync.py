@@ -36,7 +36,7 @@ from raftreg.client.history.api import HistoryAPI
 from raftreg.client.kv import KVAPI
 from raftreg.client.leader import Campaign, surviving
 from raftreg.client.liveness import own_health
-from raftreg.client.lock import HandedOver, Lock, LockOptions
+from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.retry import Backoff
@@ -45,6 +45,7 @@ from raftreg.client.sessions import SessionAPI
 from raftreg.client.threads.blocking import BackgroundLoop, in_thread
 from raftreg.client.tls import TlsOptions
 from raftreg.client.watch import Live
+from raftreg.errors import HandedOver
 
 _ROWS_PER_BATCH = 100
 
@@ -417,7 +418,7 @@ class RegistryClient:
                 held = Held(lock, task, hands_over=campaign.hands_over)
                 result = work(held)
                 if held.handed_over:
-                    raise HandedOver(f"lock {key!r}")
+                    raise HandedOver(f"lock {key!r} is handed over for maintenance")
                 return result
 
     @contextmanager

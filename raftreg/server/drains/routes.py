@@ -118,6 +118,7 @@ class Drains(Endpoints):
         if service_id and row is None:
             meant = ", ".join(each.id for each in state.catalog.services_named(name, service_id))
             advice = f"; the IDs of that service are {meant}" if meant else ""
+            advice *= access.has(Resource.SERVICE, service_id, Level.READ)
             raise NotFound(f"{name} has no instance with the ID {quoted(service_id)}{advice}")
         if node is not None and state.catalog.check(name, SERF_HEALTH) is None:
             raise NotFound(f"{name} has no agent, which maintenance needs")

@@ -19,7 +19,7 @@ from tests.support.waiting import eventually
 
 #: Groups of routes that other datacenters can't call at all.
 CLOSED = re.compile(
-    r"/v1/(acl|operator|connect|snapshot|datacenters?|discovery-chain|mesh|chaos|problems"
+    r"/v1/(acl|operator|connect|snapshot|datacenters?|discovery-chain|mesh|chaos|problems|drain"
     r"|history/(status|undo)|internal/(?!ui/))"
 )
 #: Routes that stream, or that describe the process in a large response.

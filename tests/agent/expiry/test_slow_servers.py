@@ -42,9 +42,7 @@ async def test_after_a_failure_renewals_wait_until_one_is_quick_again(monkeypatc
     )
     lease.claim.granted.set()
     pauses = [None] * (len(durations_s) - 1) + [asyncio.CancelledError]
-    monkeypatch.setattr(
-        "raftreg_agent.expiry.lease.asyncio", Mock(sleep=AsyncMock(side_effect=pauses))
-    )
+    monkeypatch.setattr(lease.is_due, "wait", AsyncMock(side_effect=pauses))
     with pytest.raises(asyncio.CancelledError):
         await lease.run()
     assert waits == [False, False, False, is_large, is_large, is_large, False]

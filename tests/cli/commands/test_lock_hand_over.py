@@ -8,16 +8,12 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from raftreg.client import LockOptions, sync
-from raftreg.core.commands import ConfigDelete
-from raftreg.core.drains import DRAIN, name_of
-from raftreg.core.history.origin import Actor
+from raftreg.client import LockOptions, RegistryClient, sync
 from raftreg.core.reads import kv_get
 from raftreg.runtime.clock import pause
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.cli.conftest import Dev, command_line
-from tests.sim.whole.drained import drain_of
 from tests.support.waiting import eventually
 
 #: A shell whose child needs a moment to stop. `mkdir` fails while another program runs.
@@ -37,8 +33,9 @@ async def found():
         yield made
 
 
-async def propose(found, command):
-    await found.server.context.writes.propose(command, Actor())
+async def drain(found, method="PUT"):
+    async with RegistryClient([found.address]) as client:
+        await client.request(method, "/v1/drain/n1")
 
 
 @pytest.fixture
@@ -75,7 +72,7 @@ async def test_a_service_is_handed_over_and_a_job_finishes(found, start, tmp_pat
         assert await process.stdout.readline() == b"started\n"
     second = await start(found.address, "service", _SERVICE)
     await eventually(lambda: len(found.machine.state.sessions) == 3, 30)
-    await propose(found, drain_of("n1"))
+    await drain(found)
     assert await second.stdout.readline() == b"started\n"
     assert b"is handed over" in await first.stderr.read()
     assert await first.wait() == 5
@@ -85,7 +82,7 @@ async def test_a_service_is_handed_over_and_a_job_finishes(found, start, tmp_pat
 
 @pytest.mark.system
 async def test_a_drained_host_takes_a_lock_only_by_an_exemption(found, start):
-    await propose(found, drain_of("n1"))
+    await drain(found)
     waiting = await start(found.at_agent, "a", "true")
     assert b"waits until the maintenance" in await waiting.stderr.readline()
     others = [
@@ -95,7 +92,7 @@ async def test_a_drained_host_takes_a_lock_only_by_an_exemption(found, start):
     ]
     assert [await each.wait() for each in others] == [5, 0, 0]
     assert waiting.returncode is None
-    await propose(found, ConfigDelete(kind=DRAIN, name=name_of("n1")))
+    await drain(found, "DELETE")
     assert await waiting.wait() == 0
 
 
@@ -115,11 +112,11 @@ async def test_blocking_work_keeps_its_lock_until_it_returns_and_then_runs_again
         stack.push_async_callback(asyncio.to_thread, client.close)
         loop = group.create_task(asyncio.to_thread(client.lead, "k", work, LockOptions(ttl_s=3)))
         await eventually(lambda: terms)
-        await propose(found, drain_of("n1"))
+        await drain(found)
         await eventually(told.is_set)
         holder = kv_get(state, "k").value.session
         may_return.set()
         await eventually(lambda: "waits until the maintenance" in caplog.text)
         waiting = kv_get(state, "k").value.session
-        await propose(found, ConfigDelete(kind=DRAIN, name=name_of("n1")))
+        await drain(found, "DELETE")
     assert (holder, bool(waiting), loop.result()) == (terms[0], False, 2)

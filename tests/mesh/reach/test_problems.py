@@ -74,7 +74,7 @@ def failing(check_id, service_id=API.id):
         ([replace(API, weights=Weights(0, 0))], (), "weight 0"),
         ([API], failing("http"), "the check 'http' of api-1 on n1 is critical"),
         ([API], failing("_node_maintenance", ""), "Run `raftreg maint --disable --node=n1`"),
-        ([API], failing("_service_maintenance:api-1"), "--disable --service=api-1`"),
+        ([API], failing("_service_maintenance:api-1"), "--node=n1 --service=api-1`"),
         ([API, sidecar_of(API, id="p")], failing("ttl", "p"), "the sidecar on n1 is down"),
     ],
 )

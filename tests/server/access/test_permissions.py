@@ -336,6 +336,7 @@ ELSEWHERE = (
     "GET /v1/agent/metrics/stream",
     "GET /v1/history",
     "GET /v1/problems",
+    "/v1/drain/",
 )
 
 

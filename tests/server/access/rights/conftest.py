@@ -6,9 +6,11 @@ import pytest
 
 from raftreg.server.chaos.leader import ChaosLeader
 from raftreg.server.coordinates.updates import CoordinateQueue
+from raftreg.server.drains.keeper import DrainKeeper
 from raftreg.server.rollout.leader import RolloutLeader
 from raftreg_agent.coordinates import CoordinateKeeper
 from raftreg_agent.mesh.xds import routes as xds_routes
+from raftreg_agent.registration.drains import HostDrains
 
 
 @pytest.fixture(autouse=True)
@@ -18,8 +20,9 @@ def only_requests_write(monkeypatch):
     async def idle(*_):
         await asyncio.Event().wait()
 
-    for part in (ChaosLeader, CoordinateKeeper, CoordinateQueue, RolloutLeader):
+    for part in (ChaosLeader, CoordinateKeeper, CoordinateQueue, DrainKeeper, RolloutLeader):
         monkeypatch.setattr(part, "run", idle)
+    monkeypatch.setattr(HostDrains, "take", lambda *_: None)
 
 
 @pytest.fixture(autouse=True)

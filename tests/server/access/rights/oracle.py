@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from raftreg.core.config.entries import DRAIN
 from raftreg.core.config.entries.chaos import EXPERIMENT
 from raftreg.core.config.entries.rollout import ROLLOUT
 from tests.server.access.rights.world import Rules, World
@@ -119,6 +120,10 @@ class _Change:
         row = old or new
         if row.kind == "service-intentions":
             return self._writes("intention", row.name)
+        if row.kind == DRAIN:
+            node = row.body["Node"]
+            instance = self._before.get(("instance", node, row.body["ServiceID"]))
+            return self._writes("node", node) or self._writes("service", instance.name)
         if row.kind == EXPERIMENT:  # every token may stop an experiment
             return bool(self._rules.levels) and old is not None and new is not None
         is_of_service = row.kind in _OF_SERVICES or row.kind == ROLLOUT

@@ -276,6 +276,8 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
                 f"PUT /v1/mesh/rollouts/{{service}}/{verb}"
                 for verb in ("pause", "resume", "promote", "undo")
             ),
+            "PUT /v1/drain/{node}",
+            "DELETE /v1/drain/{node}",
             "PUT /v1/mesh/chaos/stop",
             "PUT /v1/mesh/chaos/{id}/stop",
             "PUT /v1/agent/check/deregister/{id}",
@@ -335,6 +337,7 @@ _QUERIES: dict[str, Callable[[Draw], str]] = {
     r"/restore": lambda _: "revision=1",
     r"/service-topology/{name}": lambda _: "kind=",
     r"/chaos/orders": lambda d: f"instance={d.instance_id()}",
+    r"/drain/{node}": lambda d: d.one("force", f"force&service={d.instance_id()}"),
     r"/chaos/stop": lambda d: f"service={d.name()}",
     # The order of the agents' records varies; tests/server/history compares whole timelines.
     r"/history": lambda d: d.one("prefix=", f"key={d.key()}"),

@@ -151,6 +151,7 @@ EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
     ),
     "The random id of a session, query or intention tells that it exists": _names_hidden_uuid,
     "Every token may stop an experiment": _routes("PUT /v1/mesh/chaos/.*stop"),
+    "A drain says whether the cluster can spare its host or instance": _routes("/v1/drain/"),
     "An experiment names the hosts of its service": _routes("PUT /v1/mesh/chaos$"),
     "An agent's token reads the whole catalog": _routes("/internal/(view|node-sync|renew)"),
     "Envoy gets the document of `mesh/config`, in steps that depend on time": _routes("/v3/"),
