@@ -4,8 +4,10 @@ Only the leader writes entries of the kind `DRAIN`. It is not in `KINDS`, so use
 The agent owns the maintenance check. A drain orders its start and its end, and otherwise follows
 it:
 
-    STARTING --check is there--> ACTIVE --end is asked for--> ENDING --check is gone--> no drain
-    STARTING --agent does not follow--> ENDING            ACTIVE --check is gone--> no drain
+    STARTING --check is there--> ACTIVE --end is asked for--> ENDING --check is gone--> ENDED
+    STARTING --agent does not follow--> ENDING            ACTIVE --check is gone--> ENDED
+
+An ended drain stays only to remember services that have not returned to their host.
 """
 
 import enum
@@ -26,11 +28,12 @@ COUNTED_MAX: Final = 100
 
 
 class Phase(enum.Enum):
-    """Progress of a drain. Its instances count as out in each phase."""
+    """Progress of a drain. Its instances count as out until it has ended."""
 
     STARTING = "starting"  #: the agent has the order to start maintenance
     ACTIVE = "active"  #: the catalog has had the maintenance check
     ENDING = "ending"  #: the agent has the order to end maintenance
+    ENDED = "ended"
 
 
 class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -58,17 +61,22 @@ class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         """Id of its maintenance check."""
         return SERVICE_MAINTENANCE_PREFIX + self.service_id if self.service_id else NODE_MAINTENANCE
 
-    def following(self, *, has_check: bool, is_overdue: bool) -> Drain | None:
-        """Return the drain after a look at the catalog; None if it has ended.
+    @property
+    def is_wanted(self) -> bool:
+        """True until its end is asked for."""
+        return self.phase in (Phase.STARTING, Phase.ACTIVE)
+
+    def next_phase(self, *, has_check: bool, is_overdue: bool) -> Phase:
+        """Return the phase after a look at the catalog.
 
         Args:
             has_check: The catalog has the maintenance check, and all changes of the agent.
             is_overdue: The agent has had the order for long.
         """
-        if self.phase is Phase.STARTING and (has_check or is_overdue):
-            return msgspec.structs.replace(self, phase=Phase.ACTIVE if has_check else Phase.ENDING)
+        if self.phase is Phase.STARTING:
+            return Phase.ACTIVE if has_check else Phase.ENDING if is_overdue else self.phase
         is_over = not has_check or (self.phase is Phase.ENDING and is_overdue)
-        return None if is_over and self.phase is not Phase.STARTING else self
+        return Phase.ENDED if is_over else self.phase
 
 
 class DrainOrders(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -101,7 +109,7 @@ def all_drains(entries: ConfigTable) -> Iterator[Drain]:
 def host_drain(entries: ConfigTable, node: str) -> Drain | None:
     """Return the drain of a whole host; None if it has none, or its end was asked for."""
     drain = drains_of(entries).get(fold(node), {}).get("")
-    return None if drain is None or drain.phase is Phase.ENDING else drain
+    return drain if drain is not None and drain.is_wanted else None
 
 
 def _by_host(entries: ConfigTable, kind: str) -> dict[str, dict[str, Drain]]:

@@ -10,8 +10,9 @@ DRAIN_PATH: Final = "/v1/drain/"
 class DrainJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The maintenance of a host, or of its instance `ServiceID`.
 
-    `Phase` is `starting`, `active` or `ending`, and empty without a drain. `Maintenance` says that
-    the catalog has the maintenance check. `Services` had a healthy instance there before.
+    `Phase` is `starting`, `active`, `ending`, or `ended` while services have not returned; it is
+    empty without a drain. `Maintenance` says that the catalog has the maintenance check.
+    `Services` had a healthy instance there before.
     `Remaining` has a sentence for each thing that a reboot would interrupt now, and `Notes` for
     each thing for which waiting does not help.
     """

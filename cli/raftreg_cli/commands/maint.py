@@ -22,6 +22,7 @@ from raftreg_cli.status.host import host_report
 
 #: Start of the notes of a maintenance check without a reason, as in Consul.
 _NO_REASON: Final = "Maintenance mode is enabled for this "
+_NOT_ENDED: Final = "Its agent has not ended the maintenance."
 POLL_S: Final = 0.5
 
 
@@ -30,7 +31,11 @@ POLL_S: Final = 0.5
 @click.option("--disable", is_flag=True, help="End maintenance.")
 @click.option("--node", metavar="NAME", default="", help="Another host.  [default: this one]")
 @click.option("--service", metavar="ID", default="", help="One instance, not the whole host.")
-@click.option("--reason", default="", help="With --enable: the text that `health` shows.")
+@click.option(
+    "--reason",
+    default="",
+    help="The text that `health` shows. With --disable: end only maintenance that has this reason.",
+)
 @click.option(
     "--wait",
     "wait_s",
@@ -64,13 +69,20 @@ async def maint(
         empty = f"Nothing is in maintenance on {printable(node) or 'this host'}."
         call.show(shapes, columns(("INSTANCE", "REASON"), rows, empty))
         return 0
-    remaining, notes = await (drain.start(reason) if enable else drain.end())
     shape = {"node": drain.node, "service_id": service or None, "maintenance": enable}
+    if disable and reason and before.get(service, reason) != reason:
+        text = (
+            f"{drain.what} stays in maintenance, which has another reason: {before[service] or '-'}"
+        )
+        call.show(shape | {"maintenance": True}, printable(text))
+        return 0
+    remaining, notes = await (drain.start(reason) if enable else drain.end())
     lines = _result(drain.node, service, before, enable=enable, is_remote=bool(node))
     if remaining:
-        lines += "Not finished yet:", *(f"  {each}" for each in remaining)
+        lines = [f"{drain.what} is not {'drained' if enable else 'back'} yet:"]
+        lines += (f"  {each}" for each in remaining)
     elif enable and wait_s:
-        lines.append("It is drained, and may be stopped.")
+        lines.append(f"{drain.what} is drained, and may be stopped.")
     text = "\n".join(map(printable, (*lines, *notes)))
     call.show(shape | ({"remaining": remaining, "notes": notes} if wait_s or node else {}), text)
     return int(bool(remaining))
@@ -81,14 +93,12 @@ def _check_options(call: Call) -> None:
     given = context.params
     if given["enable"] and given["disable"]:
         raise click.UsageError("--enable and --disable exclude each other")
-    if given["reason"] and not given["enable"]:
-        raise click.UsageError("--reason needs --enable")
     for name, meant in (("service", "the whole"), ("node", "this")):
         if not given[name] and context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{name} is empty; for {meant} host, leave it out")
-    if (given["service"] or given["wait_s"]) and not (given["enable"] or given["disable"]):
-        option = "--service" if given["service"] else "--wait"
-        raise click.UsageError(f"{option} needs --enable or --disable")
+    for name, option in (("service", "--service"), ("reason", "--reason"), ("wait_s", "--wait")):
+        if given[name] and not (given["enable"] or given["disable"]):
+            raise click.UsageError(f"{option} needs --enable or --disable")
     if not given["node"]:
         require_one_address(call)
 
@@ -105,7 +115,7 @@ class _Drain:
         self.node, self._is_local = node, not node
         self._now = call.client.clock.monotonic
         self._wait_s, self._end_s = wait_s, self._now() + wait_s
-        self._said = ""
+        self._said, self._is_forced = "", is_accepted()
 
     async def reasons(self) -> dict[str, str]:
         """Return the reasons of maintenance by the id of the instance; "" is the host itself."""
@@ -121,6 +131,8 @@ class _Drain:
             checks = (await self._call.get(path, filter=wanted)).values()
         else:
             checks = await self._call.get(f"/v1/health/node/{segment(self.node)}")
+            if not checks:
+                await self._ask("GET")  # fails if there is no such host
         return {
             each["ServiceID"]: "" if each["Notes"].startswith(_NO_REASON) else each["Notes"]
             for each in sorted(checks, key=lambda each: each["CheckID"])
@@ -140,7 +152,8 @@ class _Drain:
             if self._waits or not is_old:
                 confirm(unguarded)
             await self._at_agent(enable=True, reason=reason)
-            return (), (unguarded,)
+            unknown = ["Without the leader, callers on other hosts may not learn of it."]
+            return unknown * self._waits, (unguarded,)
         if self._is_local:
             await self._at_agent(enable=True, reason=reason)
         return await self._drained(await self._followed(found, "starting"))
@@ -178,23 +191,22 @@ class _Drain:
             if not remaining or not await self._pause(remaining):
                 return remaining, ()
             found = await self._ask_again(found)
-        if found.phase and not found.host_alive:
+        if found.phase == "ending" and not found.host_alive:
             return (), (f"{self.node} is down. Its agent ends the maintenance when it returns.",)
-        return ["Its agent has not ended the maintenance."] * (
-            found.maintenance > self._is_local
-        ), ()
+        return [_NOT_ENDED] if found.maintenance and not self._is_local else [], ()
 
     async def _take_place(self, reason: str) -> DrainJson:
         """Ask for the drain until the leader allows it, or the user accepts the harm."""
         while True:
             try:
-                return await self._ask("PUT", reason=reason, force=is_accepted())
+                return await self._ask("PUT", reason=reason)
             except Conflict as error:
                 if not await self._pause(error.message.splitlines()):
                     advice = "" if self._waits else "\nWith --wait, the command waits until it can."
-                    confirm(f"The cluster can't spare {self._what}.\n{error.message}{advice}")
+                    confirm(f"The cluster can't spare {self.what}.\n{error.message}{advice}")
                     self._end_s = self._now() + self._wait_s  # callers get their time, too
-                    return await self._ask("PUT", reason=reason, force=True)
+                    self._is_forced = True
+                    return await self._ask("PUT", reason=reason)
             except RaftregError as error:
                 if not transient(error) or not await self._pause([error.message]):
                     raise
@@ -209,8 +221,8 @@ class _Drain:
 
     async def _unhealthy(self, found: DrainJson, services: Sequence[str]) -> list[str]:
         """Describe what keeps the host, and the services that it had, from serving."""
-        if found.phase or not found.host_alive:
-            return ["Its agent has not ended the maintenance."]
+        if found.phase == "ending" or not found.host_alive:
+            return [_NOT_ENDED if found.host_alive else "It is down."]
         try:
             node = await self._call.get(f"/v1/catalog/node/{segment(self.node)}") or {}
             checks = await self._call.get(f"/v1/health/node/{segment(self.node)}")
@@ -237,7 +249,7 @@ class _Drain:
             return False
         text = printable(" ".join(reasons))
         if text != self._said:
-            click.echo(f"{self._what} waits: {text}", err=True)
+            click.echo(f"{self.what} waits: {text}", err=True)
         self._said = text
         await asyncio.sleep(POLL_S * (1 + self._call.client.rng.random()))
         return True
@@ -252,7 +264,7 @@ class _Drain:
             return last
 
     async def _ask(self, method: str, **params: ParamValue) -> DrainJson:
-        params["service"] = self._service_id or None
+        params |= {"service": self._service_id or None, "force": self._is_forced}
         path = DRAIN_PATH + segment(self.node)
         found: DrainJson = (await self._call.client.request(method, path, params=params)).json(
             DrainJson
@@ -279,7 +291,8 @@ class _Drain:
             raise NotFound(f"this host has no instance with the ID {wanted!r}; {advice}") from None
 
     @property
-    def _what(self) -> str:
+    def what(self) -> str:
+        """The host or the instance, for a sentence."""
         return printable(f"{self._service_id} on {self.node}" if self._service_id else self.node)
 
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Reboots one host without a failed call. Run it for many hosts at once: the leader decides the order.
+# Drains and reboots one host. Run it for many hosts at once: the leader decides the order.
 set -eu
 host=$1
 boot() { ssh -n -o BatchMode=yes -o ConnectTimeout=5 "$host" cat /proc/sys/kernel/random/boot_id; }
@@ -15,4 +15,4 @@ until now=$(boot 2>/dev/null) && [ "$now" != "$before" ]; do
     [ "$tries" -gt 0 ] || { echo "$host has not rebooted, and stays in maintenance" >&2; exit 1; }
     sleep 5
 done
-raftreg maint --disable --node "$host" --wait 10m
+raftreg maint --disable --node "$host" --reason 'patch day' --wait 10m

@@ -14,4 +14,4 @@
         test_command: raftreg maint
 
     - name: End maintenance, and wait until the services are healthy
-      ansible.builtin.command: raftreg maint --disable --wait 10m
+      ansible.builtin.command: raftreg maint --disable --reason 'patch day' --wait 10m

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.core.access.host_tokens import host_of
-from raftreg.core.drains import Phase, all_drains, host_drain
+from raftreg.core.drains import all_drains, host_drain
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import Found, Problem
@@ -47,7 +47,7 @@ def _drained_hosts(state: State, shows: Callable[[str], bool]) -> Steps[tuple[Dr
     found = []
     for drain in list(all_drains(state.config)):
         yield
-        if not drain.service_id and drain.phase is not Phase.ENDING and shows(drain.node):
+        if not drain.service_id and drain.is_wanted and shows(drain.node):
             node = state.catalog.node_named(drain.node)
             lease = node and state.catalog.check(node.name, SERF_HEALTH)
             word = "silent" if lease and lease.status is Status.CRITICAL else "alive"
@@ -108,6 +108,10 @@ def with_reboots(state: State, of_servers: Iterable[Problem]) -> Iterator[Proble
     """Let the silence of drained servers settle longer. Scripts must still wait for its end."""
     for each in of_servers:
         if each.code == "server_silent" and host_drain(state.config, each.subject.split(" ", 1)[1]):
-            yield replace(each, fact=f"{each.fact} It is in maintenance.", settle_s=REBOOT_S)
+            fact, remedy = (
+                f"{each.fact} It is in maintenance.",
+                "Stop no other one until it is back.",
+            )
+            yield replace(each, fact=fact, remedy=remedy, settle_s=REBOOT_S)
         else:
             yield each

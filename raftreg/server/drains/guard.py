@@ -4,8 +4,9 @@ An instance is *out* while it has a drain, also before its agent has started the
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from shlex import quote
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -13,7 +14,7 @@ from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.drains import Drain, all_drains, drains_of
+from raftreg.core.drains import Drain, Phase, all_drains, drains_of, host_drain
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.reach.endpoints import Endpoints, Instances, callable_instances, checks_of
@@ -24,6 +25,10 @@ from raftreg.problems import OPERATOR, SETTLE_S, Found, Problem, Read
 from raftreg.runtime.steps import Steps
 from raftreg.server.cluster.members import Member
 from raftreg.wording import counted, listed
+
+#: A service that has not returned to its host for this time is a warning.
+RETURN_S: Final = 300.0
+_LOOKED_AT_MAX: Final = 1000
 
 #: By a service in lower case: the targets, with failovers, of each route that has callers.
 type Called = Mapping[str, set[tuple[Place, ...]]]
@@ -61,48 +66,64 @@ def services_of(state: State, drain: Drain) -> tuple[str, ...]:
     )
 
 
+def awaited(state: State, drain: Drain) -> tuple[str, ...]:
+    """Return the services that have not returned to a drained host, and look like single ones.
+
+    The guard would let their last instance go.
+    """
+
+    def is_awaited(service: str) -> bool:
+        hosts = {row.node for row in islice(state.catalog.iter_instances(service), _LOOKED_AT_MAX)}
+        return len(hosts) < 2 and drain.node not in hosts
+
+    return () if drain.service_id else tuple(filter(is_awaited, drain.services))
+
+
 def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentence]]:
-    """Describe each service that a new drain would leave below its minimum.
+    """Describe each service that a drain leaves below its minimum.
 
     Without a written minimum, that is 1 for a service with callers in the mesh. It is 1 for a
     service with further instances, too: nobody knows its callers by DNS.
     """
     found = []
-    holders: dict[str, list[str]] = {}
+    others: dict[str, list[Drain]] = {}
     for drain in list(all_drains(state.config)):
-        for service in drain.services:
-            holders.setdefault(fold(service), []).append(drain.node)
+        for service in drain.services if drain.name != wanted.name else ():
+            others.setdefault(fold(service), []).append(drain)
         yield
     for service in wanted.services:
-        routes, hosts = called.get(fold(service), set()), holders.get(fold(service), [])
-        if text := (yield from _shortage(state, service, wanted, routes, hosts)):
-            reads = ("service", service), *(("node", host) for host in hosts)
+        routes, own = called.get(fold(service), set()), others.get(fold(service), [])
+        if text := (yield from _shortage(state, service, wanted, routes, own)):
+            reads = ("service", service), *(("node", each.node) for each in own)
             found.append(Sentence(text, "A service would have too few healthy instances.", reads))
     return found
 
 
 def _shortage(
-    state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], hosts: list[str]
+    state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], others: list[Drain]
 ) -> Steps[str]:
-    """Describe the shortage of one service, of which `hosts` have drained instances; or ""."""
-    drains, rows = drains_of(state.config), state.catalog.iter_instances(service)
-    has_others = bool(hosts) or any(
-        row.node != wanted.node or wanted.service_id not in ("", row.id) for row in rows
-    )
+    """Describe the shortage of a service, which also has the drains `others`; "" for none."""
+    drains, rows = drains_of(state.config), (yield from state.catalog.scan_instances(service))
+    rest = sum(row.node != wanted.node or wanted.service_id not in ("", row.id) for row in rows)
     written = healthy_min(state.config, service)
-    needed = int(bool(routes) or has_others) if written is None else written
+    needed = int(bool(routes or others or rest)) if written is None else written
     if not needed:
         return ""
-    more = f" In maintenance: {listed(sorted(set(hosts)))}." if hosts else ""
-    if not has_others:
-        more = " It has no other instance: add one, or set its Availability.HealthyMin to 0."
+    more = f"`raftreg why {quote(service)}` shows the others."
+    if hosts := sorted({each.node for each in others if each.phase is not Phase.ENDED}):
+        more = f"In maintenance: {listed(hosts)}."
+    elif others:
+        more = f"It has not returned to {listed([each.node for each in others])}."
+    elif rest < needed:
+        more = (
+            f"It has {counted(rest, 'other instance')}: add one, or lower Availability.HealthyMin."
+        )
     left = (yield from _supply(state, Instances(service), drains, wanted)).left
     if left < needed:
-        return (
-            f"{service} would have {counted(left, 'healthy instance')}, and needs {needed}.{more}"
-        )
+        have = counted(left, "healthy instance")
+        return f"{service} would have {have}, and needs {needed}. {more}"
     subset = yield from _emptied_subset(state, routes, drains, wanted)
-    return subset and f"The subset {subset} of {service} has callers, and no other instance.{more}"
+    return subset and f"The subset {subset} of {service} has callers, and no other instance."
 
 
 def _emptied_subset(
@@ -145,7 +166,8 @@ def _supply(
 
 def _is_out(drains: _Drains, row: ServiceInstance, other: ServiceInstance | None) -> bool:
     of_host = drains.get(fold(row.node), {})
-    return "" in of_host or row.id in of_host or (other is not None and other.id in of_host)
+    found = (of_host.get(each) for each in ("", row.id, (other or row).id))
+    return any(each is not None and each.phase is not Phase.ENDED for each in found)
 
 
 def lost_quorum(state: State, wanted: Drain, servers: Sequence[Member]) -> Iterator[Sentence]:
@@ -154,10 +176,11 @@ def lost_quorum(state: State, wanted: Drain, servers: Sequence[Member]) -> Itera
     A server in maintenance may stop at any time. A single server is exempt: waiting can't help.
     """
     voters = [each for each in servers if each.voter]
-    out = {each.name: why for each in voters if (why := why_out(state, each))}
-    is_voter = any(fold(each.name) == fold(wanted.node) and each.name not in out for each in voters)
-    left, needed = len(voters) - len(out) - 1, len(voters) // 2 + 1
-    if is_voter and not wanted.service_id and len(voters) > 1 and left < needed:
+    others = [each for each in voters if fold(each.name) != fold(wanted.node)]
+    out = {each.name: why for each in others if (why := why_out(state, each))}
+    runs = any(each.alive and each not in others for each in voters)
+    left, needed = len(others) - len(out), len(voters) // 2 + 1
+    if runs and others and not wanted.service_id and left < needed:
         plain = f"A quorum needs {needed} of the {len(voters)} servers, and {left} would be left."
         causes = "".join(f" {name} is {why}." for name, why in out.items())
         yield Sentence(plain + causes, plain, (OPERATOR,))
@@ -165,8 +188,7 @@ def lost_quorum(state: State, wanted: Drain, servers: Sequence[Member]) -> Itera
 
 def why_out(state: State, server: Member) -> str:
     """Return why the cluster can't count on a server; "" if it can."""
-    has_drain = "" in drains_of(state.config).get(fold(server.name), {})
-    if has_drain or state.catalog.check(server.name, NODE_MAINTENANCE):
+    if host_drain(state.config, server.name) or state.catalog.check(server.name, NODE_MAINTENANCE):
         return "in maintenance"
     return "" if server.alive else "silent"
 
@@ -187,6 +209,25 @@ def too_few_instances(state: State) -> Found:
                 reads=(("service", service), ("node", "")),
                 after_s=SETTLE_S,
                 effect_of="no_usable_instance",
+            )
+        )
+
+
+def not_returned(state: State) -> Found:
+    """Yield the hosts that lack services since their maintenance."""
+    for drain in list(all_drains(state.config)):
+        command = f"raftreg maint --disable --node {quote(drain.node)} --yes"
+        yield (
+            None
+            if drain.phase is not Phase.ENDED
+            else Problem(
+                "service_not_returned",
+                f"{drain.node} has not registered {listed(drain.services)} since its maintenance.",
+                f"Start what is missing there. If it has gone for good, run `{command}`.",
+                warning=True,
+                subject=f"host {drain.node}",
+                reads=(("node", drain.node), *(("service", each) for each in drain.services)),
+                after_s=RETURN_S,
             )
         )
 

@@ -35,7 +35,7 @@ from raftreg.server.writes import propose_in_term
 TICK_S: Final = 1.0
 #: An agent that has not followed an order after this many renewals does not know such orders.
 RENEWALS_MAX: Final = 30
-#: An agent counts connections for this time after a question, and a count holds as long.
+#: An agent counts connections for this time after a question.
 COUNTING_S: Final = 5.0
 #: Hosts that wait ask every second, and share one search for callers.
 _CALLED_S: Final = 2.0
@@ -43,11 +43,18 @@ _CALLED_S: Final = 2.0
 _log = structlog.get_logger(__name__)
 
 
-class Ask(msgspec.Struct, frozen=True):
-    """A request for the start or the end of a drain, or for its progress."""
+type Action = Literal["start", "end", "show"]
 
-    action: Literal["start", "force", "end", "show"]
+
+class Ask(msgspec.Struct, frozen=True):
+    """A request for the start or the end of a drain, or for its progress.
+
+    With `force`, the guard is skipped, and an end does not wait for services to return.
+    """
+
+    action: Action
     drain: Drain
+    force: bool = False
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -69,6 +76,8 @@ class _Seen:
     index: int
     since_s: float
     renewals: int = 0
+    #: The first and the last of the present series of questions about its progress.
+    first_asked_s: float = -math.inf
     asked_s: float = -math.inf
     counted_s: float = -math.inf
     connections: Mapping[str, int] | None = None
@@ -130,13 +139,21 @@ class DrainKeeper:
         is_overdue = seen.renewals > RENEWALS_MAX and drain.phase is not Phase.ACTIVE
         has_check = self._has_check(drain)
         if is_overdue or (node.revives and node.digest not in ("", RESTART_DIGEST)):
-            new = drain.following(has_check=has_check, is_overdue=is_overdue)
-            if new != drain:
-                self._due[drain.name] = self._command(drain.name, new)
+            phase = drain.next_phase(has_check=has_check, is_overdue=is_overdue)
+            if phase is not drain.phase:
+                self._follow(replace(drain, phase=phase))
                 self._wake.set()
         is_due = drain.phase is (Phase.ENDING if has_check else Phase.STARTING)
         order = replace(drain, services=())
         return DrainOrders((order,) if is_due else (), now_s - seen.asked_s < COUNTING_S)
+
+    def _follow(self, new: Drain) -> None:
+        """Write a drain soon. An ended one keeps only the services that are awaited."""
+        if new.phase is Phase.ENDED:
+            new = replace(new, services=guard.awaited(self._context.machine.state, new))
+        if new != self._present(new):
+            is_over = new.phase is Phase.ENDED and not new.services
+            self._due[new.name] = self._command(new.name, None if is_over else new)
 
     async def run(self, term: int) -> None:
         """Write the changes that are due, and leave a drained leader's role, until cancelled."""
@@ -158,6 +175,8 @@ class DrainKeeper:
             # A joined host that reboots leaves the catalog, and keeps its token.
             if not (state.catalog.node_named(host) or accessors_of(host)[0] in state.acl.tokens):
                 self._due |= {each.name: self._command(each.name, None) for each in drains.values()}
+            elif "" in drains and drains[""].phase is Phase.ENDED:
+                self._follow(drains[""])
         while self._due:
             command = self._due.pop(next(iter(self._due)))
             async with self._lock:
@@ -171,45 +190,55 @@ class DrainKeeper:
     async def _answer(self, ask: Ask) -> Answer:
         """Handle a request. It may arrive twice."""
         await self._context.reads.read_index()
-        if ask.action == "show":
-            return self._progress(ask.drain, counts=True)
-        async with self._lock:
-            if (term := self._context.leadership.term) is None:
-                raise NoLeader
-            await self._settle(term)
-            obstacles = await (self._end if ask.action == "end" else self._start)(ask, term)
-        return replace(self._progress(ask.drain, counts=False), obstacles=tuple(obstacles))
+        if ask.action != "show":
+            async with self._lock:
+                if (term := self._context.leadership.term) is None:
+                    raise NoLeader
+                await self._settle(term)
+                if found := await (self._end if ask.action == "end" else self._start)(ask, term):
+                    return Answer(DrainJson(node=ask.drain.node), tuple(found))
+        return await self._progress(ask)
 
     async def _start(self, ask: Ask, term: int) -> list[Sentence]:
         """Write a new drain, or return its obstacles."""
-        state, present = frozen_state(self._context.machine.state), self._present(ask.drain)
-        if present is not None and present.phase is not Phase.ENDING:
+        state, present = self._context.machine.state, self._present(ask.drain)
+        if present is not None and present.is_wanted:
             return []
         if len(state.config.names(DRAIN)) >= DRAINS_MAX:
             return [Sentence(f"There are {DRAINS_MAX} drains already.")]
-        services = {*guard.services_of(state, ask.drain), *(present.services if present else ())}
-        wanted = replace(ask.drain, services=tuple(sorted(services)))
-        # A drain that is ending still has its place, and maintenance has taken out its instances.
-        if ask.action == "start" and present is None:
-            if self._now() - self._called[0] > _CALLED_S:
-                self._called = self._now(), await finish(self._reach.called(state))
-            found = await finish(guard.shortages(state, wanted, self._called[1]))
-            if found := [*guard.lost_quorum(state, wanted, self._servers()), *found]:
-                return found
-        _log.info("drain_started", node=wanted.node, instance=wanted.service_id, how=ask.action)
-        return await self._write(self._command(wanted.name, wanted), term)
+        wanted = replace(ask.drain, services=guard.services_of(state, ask.drain))
+        if not ask.force and (found := await self._obstacles(wanted)):
+            return found
+        services = sorted({*wanted.services, *(present.services if present else ())})
+        _log.info("drain_started", node=wanted.node, instance=wanted.service_id, forced=ask.force)
+        command = self._command(wanted.name, replace(wanted, services=tuple(services)))
+        return await self._write(command, term)
+
+    async def _obstacles(self, drain: Drain) -> list[Sentence]:
+        """Return the reasons for which the cluster can't spare a host or instance now."""
+        state = frozen_state(self._context.machine.state)
+        if self._now() - self._called[0] > _CALLED_S:
+            self._called = self._now(), await finish(self._reach.called(state))
+        found = await finish(guard.shortages(state, drain, self._called[1]))
+        return [*guard.lost_quorum(state, drain, self._servers()), *found]
 
     async def _end(self, ask: Ask, term: int) -> list[Sentence]:
         """Order the end of a drain, or of maintenance that began without one."""
         present = self._present(ask.drain)
-        if present.phase is Phase.ENDING if present else not self._has_check(ask.drain):
-            return []
-        new = replace(present or ask.drain, phase=Phase.ENDING, accessor=ask.drain.accessor)
-        return await self._write(self._command(new.name, new), term)
+        new = replace(present or ask.drain, services=()) if ask.force else present or ask.drain
+        if (present and present.phase is not Phase.ENDED) or self._has_check(new):
+            if present and present.phase is Phase.ENDING and new == present:
+                return []
+            new = replace(new, phase=Phase.ENDING, accessor=ask.drain.accessor)
+            return await self._write(self._command(new.name, new), term)
+        if present and ask.force:
+            return await self._write(self._command(new.name, None), term)
+        return []
 
-    def _progress(self, asked: Drain, *, counts: bool) -> Answer:
-        state, drain = self._context.machine.state, self._present(asked)
-        lease = state.catalog.check(asked.node, SERF_HEALTH)
+    async def _progress(self, ask: Ask) -> Answer:
+        """Describe a drain. The guard judges an active one again: others may have failed since."""
+        state, asked = self._context.machine.state, ask.drain
+        drain, lease = self._present(asked), state.catalog.check(asked.node, SERF_HEALTH)
         shown = DrainJson(
             node=asked.node,
             service_id=asked.service_id,
@@ -220,17 +249,27 @@ class DrainKeeper:
         )
         if drain is None or drain.phase is not Phase.ACTIVE or not shown.host_alive:
             return Answer(shown)
-        seen, now_s, servers = self._seen_of(drain), self._now(), self._servers()
-        seen.asked_s = now_s if counts else seen.asked_s
-        # A count from before the callers knew of the maintenance proves nothing.
-        is_fresh = seen.counted_s > max(now_s - COUNTING_S, seen.since_s + remains.SPREAD_S)
-        connections = seen.connections if is_fresh else None
-        used = list(remains.in_use(state, drain, connections, now_s - seen.since_s))
-        remaining = *remains.held(state, drain, servers), *(it for waits, it in used if waits)
+        used, servers = self._in_use(drain), self._servers()
+        remaining = [*remains.held(state, drain, servers), *(it for waits, it in used if waits)]
         notes = [each for waits, each in used if not waits]
         if [each.name for each in servers] == [drain.node] and not drain.service_id:
             notes.append(Sentence("It is the only server: nothing is written while it is down."))
-        return Answer(shown, (), remaining, tuple(notes))
+        if not ask.force:
+            here = (it for it in drain.services if state.catalog.services_named(drain.node, it))
+            remaining += await self._obstacles(replace(drain, services=tuple(here)))
+        return Answer(shown, (), tuple(remaining), tuple(notes))
+
+    def _in_use(self, drain: Drain) -> list[tuple[bool, Sentence]]:
+        """Let the agent count connections, and return `remains.in_use` for its last count."""
+        seen, now_s = self._seen_of(drain), self._now()
+        if now_s - seen.asked_s > COUNTING_S:
+            seen.first_asked_s = now_s
+        seen.asked_s = now_s
+        # A count from before the callers knew of the maintenance proves nothing.
+        is_fresh = seen.counted_s > max(seen.first_asked_s, seen.since_s + remains.SPREAD_S)
+        age_s = now_s - (seen.since_s if is_fresh else seen.first_asked_s)
+        state = self._context.machine.state
+        return list(remains.in_use(state, drain, seen.connections if is_fresh else None, age_s))
 
     def _present(self, asked: Drain) -> Drain | None:
         drains = drains_of(self._context.machine.state.config)

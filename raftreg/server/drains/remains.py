@@ -10,6 +10,7 @@ from raftreg.core.changes import fold
 from raftreg.core.drains import Drain
 from raftreg.core.state import State
 from raftreg.mesh.settings_reader import stored_settings
+from raftreg.model import SERVER_SERVICE
 from raftreg.server.cluster.members import Member
 from raftreg.server.drains.guard import Sentence
 from raftreg.wording import counted, listed
@@ -46,13 +47,12 @@ def in_use(
         state: The registry.
         drain: An active drain.
         connections: Open connections by the id of an instance; None if they are unknown.
-        age_s: Time since the start of the maintenance.
+        age_s: Time since the start of the maintenance; if they are unknown, of the counting.
     """
-    services = set(map(fold, drain.services))
     for row in state.catalog.services_of(drain.node):
         service = mesh_service(row) or row.name
         is_drained = drain.service_id in ("", row.id, row.proxy.get("DestinationServiceID"))
-        if not (is_drained and row.port and fold(service) in services):
+        if not (is_drained and row.port and service != SERVER_SERVICE):
             continue
         grace_s = max(stored_settings(state.config, service).timeouts.drain_s, 2 * SPREAD_S)
         if connections is None:

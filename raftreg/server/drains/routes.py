@@ -1,7 +1,7 @@
 """/v1/drain: maintenance that keeps the minimum of each service, and the quorum. Not in Consul."""
 
 from collections.abc import Iterable
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -20,7 +20,7 @@ from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH
 from raftreg.schema.drains import DRAIN_PATH, DrainJson
 from raftreg.server.drains.guard import Sentence
-from raftreg.server.drains.keeper import ASK, Ask
+from raftreg.server.drains.keeper import ASK, Action, Ask
 from raftreg.server.handlers import Endpoints
 from raftreg.server.history.actors import actor_of
 from raftreg.server.problems.routes import may_read
@@ -51,12 +51,15 @@ class Drains(Endpoints):
         Not in Consul. Needs `node` write, or `service` write for an instance. The agent of the host
         follows within about a second. A repetition changes nothing.
         """
-        force = query_of(request).get("force", "false")
-        return await self._ask(
-            request, "force" if parse_bool(force or "true", "force") else "start"
-        )
+        return await self._ask(request, "start")
 
-    @route(f"DELETE {_PATH}", needs=BY_HANDLER, query=[_SERVICE], answer=DrainJson, also=_MISSING)
+    @route(
+        f"DELETE {_PATH}",
+        needs=BY_HANDLER,
+        query=[_SERVICE, Param("force", "do not await the host's services", Flag)],
+        answer=DrainJson,
+        also=_MISSING,
+    )
     async def end(self, request: web.Request) -> Reply:
         """Ends maintenance of a host or instance; for a host that is down, when it returns.
 
@@ -64,7 +67,13 @@ class Drains(Endpoints):
         """
         return await self._ask(request, "end")
 
-    @route(f"GET {_PATH}", needs=BY_HANDLER, query=[_SERVICE], answer=DrainJson, also=_MISSING)
+    @route(
+        f"GET {_PATH}",
+        needs=BY_HANDLER,
+        query=[_SERVICE, Param("force", "leave out minimums and quorum", Flag)],
+        answer=DrainJson,
+        also=_MISSING,
+    )
     async def show(self, request: web.Request) -> Reply:
         """Reads the progress of a drain: the connections and locks that remain.
 
@@ -73,9 +82,7 @@ class Drains(Endpoints):
         """
         return await self._ask(request, "show")
 
-    async def _ask(
-        self, request: web.Request, action: Literal["start", "force", "end", "show"]
-    ) -> Reply:
+    async def _ask(self, request: web.Request, action: Action) -> Reply:
         context, access, query = self._context, authorization_of(request), query_of(request)
         await context.reads.ready(ReadOptions())
         await context.writes.require_level(levels.DRAINS)
@@ -91,7 +98,8 @@ class Drains(Endpoints):
             reason=query.get("reason", "")[:REASON_CHARS_MAX],
             accessor=actor_of(request).accessor,
         )
-        answer = await context.leader.send(ASK, Ask(action, drain))
+        force = parse_bool(query.get("force", "false") or "true", "force")
+        answer = await context.leader.send(ASK, Ask(action, drain, force))
         if answer.obstacles:
             raise Conflict("\n".join(_shown(access, answer.obstacles)))
         body = msgspec.structs.replace(
@@ -106,13 +114,13 @@ class Drains(Endpoints):
         """Check the permission and the names. Return the name of the host as it is registered."""
         state = self._context.machine.state
         node = state.catalog.node_named(name)
-        name = node.name if node else name
+        asked, name = name, node.name if node else name
         row = state.catalog.service(name, service_id)
         # A user may have given the name of the service, and is then told its ids.
         if not (
             service_id and access.has(Resource.SERVICE, row.name if row else service_id, level)
         ):
-            access.require(Resource.NODE, name, level)
+            access.require(Resource.NODE, name, level, (Resource.NODE, asked))
         if node is None and accessors_of(name)[0] not in state.acl.tokens:
             raise NotFound(f"there is no host {quoted(name)}")
         if service_id and row is None:

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from raftreg.server.cluster.members import Member
 from raftreg.server.context import Context
-from raftreg.server.drains.guard import too_few_instances
+from raftreg.server.drains.guard import not_returned, too_few_instances
 from raftreg.server.drains.keeper import DrainKeeper
 from raftreg.server.drains.routes import Drains
 from raftreg.server.expiry.renewals import RENEW, Batch, RenewalResponse
@@ -25,4 +25,7 @@ def setup(
     context.leader.handle(RENEW, keeper.renew)
     parts.routes(Drains(context))
     parts.duty("drains", keeper.run)
-    parts.problems(Rule("minimums", lambda now: too_few_instances(now.state), Section.ROUTES))
+    parts.problems(
+        Rule("minimums", lambda now: too_few_instances(now.state), Section.ROUTES),
+        Rule("ended drains", lambda now: not_returned(now.state), Section.HOSTS),
+    )

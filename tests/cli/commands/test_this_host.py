@@ -145,3 +145,12 @@ async def test_a_refusal_names_only_what_the_token_may_read(host):
     ran = await shell.run("maint", "--enable")
     assert (ran.code, "web" in ran.err, "too few healthy instances" in ran.err) == (9, False, True)
     assert (await shell.run("maint", "--enable", "--node", "n2")).code == 3
+
+
+async def test_a_script_ends_only_the_maintenance_with_its_reason(host):
+    _, app, shell = host
+    await shell.row("maint", "--enable", "--reason", "bad disk")
+    assert (await shell.row("maint", "--disable", "--reason", "patch day"))["maintenance"]
+    assert NODE_MAINTENANCE in app.local.state.checks
+    assert not (await shell.row("maint", "--disable", "--reason", "bad disk"))["maintenance"]
+    assert NODE_MAINTENANCE not in app.local.state.checks

@@ -47,7 +47,7 @@ class Fleet(Mesh):
 def test_a_single_instance_is_needed_only_with_callers():
     fleet = Fleet("v1")
     assert fleet.refusals("n1") == []
-    assert "It has no other instance" in fleet.refusals("n1", is_called=True)[0]
+    assert "It has 0 other instances" in fleet.refusals("n1", is_called=True)[0]
     fleet.needs(0)
     assert fleet.refusals("n1", is_called=True) == []
 
@@ -67,7 +67,9 @@ def test_an_instance_whose_sidecar_fails_is_no_replacement():
     fleet, second = Fleet("v1"), instance(2)
     check = Check(node="n2", check_id="c", service_id=sidecar_of(second).id, status=Status.CRITICAL)
     fleet.host("n2", second, sidecar_of(second), checks=[check])
-    assert fleet.refusals("n1") == ["api would have 0 healthy instances, and needs 1."]
+    assert fleet.refusals("n1") == [
+        "api would have 0 healthy instances, and needs 1. `raftreg why api` shows the others."
+    ]
 
 
 def test_a_failing_instance_may_go_although_its_service_lacks_some():
@@ -76,7 +78,10 @@ def test_a_failing_instance_may_go_although_its_service_lacks_some():
     fleet.host("n2", instance(2), checks=[check])
     fleet.needs(2)
     assert fleet.refusals("n2") == []
-    assert fleet.refusals("n1") == ["api would have 0 healthy instances, and needs 2."]
+    assert fleet.refusals("n1") == [
+        "api would have 0 healthy instances, and needs 2. It has 1 other instance: add one, or "
+        "lower Availability.HealthyMin."
+    ]
 
 
 def test_the_last_instance_of_a_called_subset_is_kept():
@@ -93,7 +98,7 @@ def test_only_connections_to_a_sidecar_are_waited_for_beyond_the_grace_period():
     fleet.host("n1", row, sidecar_of(row))
 
     def waits(connections, age_s):
-        found = remains.in_use(fleet.state, fleet.wanted("n1"), connections, age_s)
+        found = remains.in_use(fleet.state, Drain(node="n1"), connections, age_s)
         return [each.text.split()[0] for helps, each in found if helps]
 
     both = {"api-1": 1, "api-1-sidecar-proxy": 2}

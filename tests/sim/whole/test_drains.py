@@ -10,7 +10,7 @@ import pytest
 from jepsen_like.client import NoResponse, NotSent
 from raftreg.core.drains import Phase, drains_of
 from raftreg.model import NODE_MAINTENANCE
-from raftreg.server.drains import keeper
+from raftreg.server.drains import guard, keeper
 from raftreg_agent.registration.drains import HostDrains
 from tests.sim.whole.client import SimClient
 
@@ -163,3 +163,49 @@ def test_a_service_below_its_minimum_is_a_problem(make_world):
     (found,) = world.json(world.leader(), "GET", "problems")["Problems"]
     assert found["Code"] == "too_few_instances"
     assert found["Fact"].startswith("api has 1 healthy instance, and needs 2")
+
+
+def test_a_service_that_has_not_returned_keeps_its_last_instance(make_world, monkeypatch):
+    monkeypatch.setattr(guard, "RETURN_S", 10.0)
+    world = make_world(agents=2)
+    a1, a2 = world.agents.values()
+    for agent in (a1, a2):
+        put(world, agent, "agent/service/register", {"Name": "db", "Port": 80})
+    for is_back in (True, False):
+        world.json(a2, "PUT", "drain/a1")
+        world.run(3)
+        put(world, a1, "agent/service/deregister/db")
+        world.json(a2, "DELETE", "drain/a1")
+        world.run(guard.RETURN_S + 15)
+        assert b"It has not returned to a1." in world.request(a2, "PUT", "drain/a2").body
+        (found,) = world.json(a2, "GET", "problems")["Problems"]
+        assert (found["Code"], found["Warning"]) == ("service_not_returned", True)
+        if is_back:
+            put(world, a1, "agent/service/register", {"Name": "db", "Port": 80})
+        else:
+            world.json(a2, "DELETE", "drain/a1", force="true")
+        world.run(3)
+        assert drains(world) == {}
+
+
+def test_a_drained_server_may_not_stop_once_another_one_has_died(world):
+    drained, other = world.followers()
+    world.json(other, "PUT", f"drain/{drained.name}")
+    world.run(4)
+    assert world.json(drained, "GET", f"drain/{drained.name}")["Remaining"] == []
+    other.kill()
+    world.run(4)
+    (left,) = world.json(drained, "PUT", f"drain/{drained.name}")["Remaining"]
+    assert f"{other.name} is silent" in left
+
+
+def test_connections_are_counted_anew_for_an_instance_that_was_out_before(make_world, monkeypatch):
+    monkeypatch.setattr("raftreg_agent.registration.drains._connections", lambda *_: {"api": 2})
+    world = with_api(make_world, agents=2, healthy_min=1)
+    a1 = world.agents["a1"]
+    put(world, a1, "agent/maintenance", enable="true")
+    world.json(a1, "PUT", "drain/a1")
+    world.run(10)
+    assert "has not counted" in world.json(a1, "GET", "drain/a1")["Remaining"][0]
+    world.run(3)
+    assert world.json(a1, "GET", "drain/a1")["Remaining"] == ["api has 2 open connections."]
