@@ -41,6 +41,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
             Only `raftreg doctor` sets and shows them.
         about: Further things whose changes may explain it, written like subjects: "service web",
             "host a1", "token ACCESSOR", "policy NAME", "auth-method NAME", "key PATH".
+        needs_change: It may be normal, so the leader lists it only with a change before it.
     """
 
     code: str
@@ -58,6 +59,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     why: str = ""
     about: tuple[str, ...] = ()
     changes: tuple[str, ...] = ()
+    needs_change: bool = False
 
     def __str__(self) -> str:
         return f"{self.fact} {self.remedy}".rstrip()

@@ -51,7 +51,8 @@ class ProxyProblems:
             fact += " It expects HTTP, but the program sends TLS or another protocol."
             remedy = 'Set "Protocol": "tcp" in the service-defaults of the called service, or let '
             remedy += "the program send plain HTTP."
-            self._see(service, Problem("sidecar_protocol_wrong", fact, remedy), now_s)
+            about = tuple(f"service {name}" for name in troubles.not_http.split(", "))
+            self._see(service, Problem("sidecar_protocol_wrong", fact, remedy, about=about), now_s)
         for problem in installation_problems(f"The sidecar of {service}", troubles.installation):
             self._see(service, problem, now_s)
 

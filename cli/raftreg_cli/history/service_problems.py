@@ -12,30 +12,43 @@ from raftreg_cli.status.listing import cluster_problems
 
 #: The table of `why` has these facts already.
 _OF_CHECKS: Final = ("check_critical", "check_warning")
+#: Problems of a host that concern only the program or instance that they name.
+_OF_PARTS: Final = ("program_failing", "address_unusable", "heartbeats_late")
 
 
 async def service_problems(
     client: RegistryClient,
     whole: ProblemListJson | None,
     service: str,
-    hosts: Iterable[str],
+    instances: Iterable[tuple[str, str]],
     related: Iterable[str],
 ) -> ProblemListJson | None:
     """Return the part of a list about a service and its hosts, without checks; None without one.
 
     The result also has those of the `related` services: its edges, or the services behind it.
+    `instances` has host and id of each instance.
     """
     subject, own = f"service {service}".lower(), whole
     if whole is not None and (whole.omitted or not whole.complete):  # it may be cut
         own = await cluster_problems(client, subject)
     if whole is None or own is None:
         return None
-    subjects = {f"host {host}".lower() for host in hosts}
-    subjects |= {f"service {name}".lower() for name in related} - {subject}
+    names = {f"service {name}".lower(): {name} for name in related}
+    for host, instance in instances:
+        names.setdefault(f"host {host}".lower(), {service, host}).add(instance)
+    names.pop(subject, None)
     rows = [each for each in own.problems if each.subject.lower() == subject]
-    rows += (each for each in whole.problems if each.subject.lower() in subjects)
+    rows += (each for each in whole.problems if _concerns(each, names.get(each.subject.lower())))
     kept = tuple(each for each in rows if each.code not in _OF_CHECKS)
     return ProblemListJson(whole.complete, whole.omitted, kept)
+
+
+def _concerns(problem: ListedProblemJson, names: set[str] | None) -> bool:
+    """Return whether a problem is about its whole subject, or about a part with such a name."""
+    if not names or problem.code not in _OF_PARTS:
+        return bool(names)
+    word = rf"(?<![\w./-])({'|'.join(map(re.escape, names))})(?![\w/-]|\.\w)"
+    return bool(re.search(word, problem.fact, re.IGNORECASE))
 
 
 def doubt_of(listed: ProblemListJson | None) -> str:

@@ -59,10 +59,10 @@ async def why(call: Call, service: str, no_probe: bool, path: str | None, read: 
         except RaftregError as error:
             reading.note(f"Edges and outside services are not shown: {error.message}")
         related = {name for each in gateways.sites for name in (each.edge, each.service)}
-        hosts = (each.node for each in found.instances if each.state != "removed")
+        rows = ((each.node, each.id) for each in found.instances if each.state != "removed")
         refusals = await _refusals(call)
         whole = await cluster_problems(call.client)
-        listed = await service_problems(call.client, whole, service, hosts, related)
+        listed = await service_problems(call.client, whole, service, rows, related)
         doubt = doubt_of(listed)
         if found.instances and not no_probe:
             known = [each for it in (listed, whole) if it for each in it.problems]

@@ -200,7 +200,7 @@ class Sidecar(ProxyProcess):
         if self._engine.config is None:
             return "there is no configuration yet"
         if self._engine.config.inbound is None and not self._registration.no_service:
-            return "the service is not registered yet"
+            return "the service has no registration with a port"
         return "" if self._identity.valid_before else "there is no certificate yet"
 
     def mesh(self) -> dict[str, Any]:

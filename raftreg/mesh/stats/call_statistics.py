@@ -17,7 +17,7 @@ from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.stats.breaker_table import BreakerTable
 from raftreg.mesh.stats.breaker_view import BreakersJson, breakers_json
 from raftreg.mesh.stats.callers import RecentCallers
-from raftreg.mesh.stats.failing_calls import FailingCalls
+from raftreg.mesh.stats.failing_calls import FailingCalls, RejectedCalls
 from raftreg.mesh.stats.history import CallHistory
 from raftreg.mesh.stats.instance_view import InstanceCallsView
 from raftreg.mesh.stats.report import SERVICES_MAX, MeshPlans, MeshReport
@@ -84,6 +84,7 @@ class CallStatistics:
         callers: The pairs of services with recent calls.
         history: Calls of the last minutes by service.
         failing: Services whose calls keep failing.
+        rejected: Services whose calls have begun to get 4xx.
         slow: Slow paths and instances.
     """
 
@@ -102,6 +103,7 @@ class CallStatistics:
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
         self.history = CallHistory(now_s)
         self.failing = FailingCalls()
+        self.rejected = RejectedCalls()
         self.slow = SlowCalls()
         self._breakers = BreakerTable(BREAKERS_MAX)
         self._routine = ReportSchedule(ROUTINE_PER_S)
@@ -126,6 +128,7 @@ class CallStatistics:
                 self._of(service, now_s).planner.merge(seen)
             self.history.add(report.traffic.rows, now_s)
             self.failing.add(report, node, now_s, self._routine.pause_s(now_s))
+            self.rejected.add(report.traffic.rows, now_s, self._routine.pause_s(now_s))
             self.slow.add(report.paths, now_s, self._routine.pause_s(now_s))
             self._instances.add(report.instances, now_s)
             self._breakers.put(node or report.reporter, report.breakers, now_s, node)

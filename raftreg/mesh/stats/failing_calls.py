@@ -8,12 +8,12 @@ for one call in ten seconds and for thousands a second.
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.report_pace import REPORT_EVERY_S
-from raftreg.mesh.stats.traffic import OTHERS
+from raftreg.mesh.stats.traffic import OTHERS, CodeClass, Row
 from raftreg.mesh.types import Cause
 from raftreg.problems import SETTLE_S
 
@@ -29,6 +29,9 @@ SHARE_ENDS: Final = 1 / 3
 FAILURES_MIN: Final = 3
 FAILURES_OF_PART_MIN: Final = 5
 RECORDS_MAX: Final = 5000
+#: Share of 4xx responses that is a symptom, if most calls succeeded at most `_WORKED_S` before.
+SHARE_REJECTED: Final = 0.9
+_WORKED_S: Final = 300.0
 _REFRESH_S: Final = 1.0
 _CAUSES: Final = {each.value: each for each in Cause}
 
@@ -159,6 +162,47 @@ class FailingCalls:
             for scope, record in sorted(self._records.items())
             if record.is_lasting
         )
+
+
+class RejectedCalls:
+    """Finds the services at which nearly all calls get 4xx, although most succeeded before."""
+
+    def __init__(self) -> None:
+        #: Records that count successes, and 4xx responses, in place of failures.
+        self._good: dict[str, _Record] = {}
+        self._bad: dict[str, _Record] = {}
+        self._swept_s = -math.inf
+
+    def present(self, now_s: float) -> list[str]:
+        """Return these services, sorted. Any thread may call this."""
+        found = self._bad.copy().items()
+        return sorted(name for name, it in found if it.is_lasting and now_s < it.until_s)
+
+    def add(self, rows: Iterable[Row], now_s: float, pause_s: float) -> None:
+        """Count the rows of a report. Calls that the mesh has blocked are not rejected."""
+        if now_s - self._swept_s >= _REFRESH_S:
+            self._swept_s = now_s
+            self._good = {name: it for name, it in self._good.items() if now_s < it.until_s}
+            self._bad = {name: it for name, it in self._bad.items() if now_s < it.until_s}
+        sums: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])
+        for row in (it for it in rows if it.count and it.key.destination != OTHERS):
+            answered = max(row.count - row.errors - row.denied - row.limited, 0)
+            sums[row.key.destination][0] += row.count
+            sums[row.key.destination][1 + (row.key.code is CodeClass.CLIENT_ERROR)] += answered
+        for name, (calls, succeeded, rejected) in sums.items():
+            good = self._good.get(name) or _Record(now_s)
+            good.add(calls, succeeded, now_s)
+            if good.failed > good.calls * SHARE_BEGINS and len(self._good) < RECORDS_MAX:
+                self._good[name], good.until_s = good, now_s + _WORKED_S
+            bad = self._bad.get(name) or _Record(now_s)
+            bad.add(calls, rejected, now_s)
+            has_worked = name in self._bad or good.failures >= FAILURES_OF_PART_MIN
+            if has_worked and bad.failed >= bad.calls * SHARE_REJECTED:
+                self._bad[name], bad.until_s = bad, now_s + QUIET_S + pause_s
+                is_long = now_s - bad.began_s >= LASTING_S
+                bad.is_lasting = is_long and bad.failures >= FAILURES_OF_PART_MIN
+            else:
+                self._bad.pop(name, None)
 
 
 def _scopes(service: str, caller: str, host: str) -> Iterator[Scope]:

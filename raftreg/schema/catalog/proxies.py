@@ -32,6 +32,8 @@ SIDECAR_SUFFIX: Final = "-sidecar-proxy"
 LOCAL_ADDRESS: Final = "127.0.0.1"
 #: Field of `Proxy.Config`. True means that the sidecar has stopped, and calls must bypass it.
 ASIDE: Final = "steps_aside"
+#: Fields of `Proxy.Config` that raftreg's processes write by themselves. No user sets them.
+OWN_FIELDS: Final = (ASIDE, "program", "life", "registered_by")
 #: Notes of the check by which raftreg's own sidecar differs from Envoy.
 OWN_SIDECAR: Final = "raftreg proxy"
 #: Protocols that it carries as TCP although they have calls, and the kind of that finding.

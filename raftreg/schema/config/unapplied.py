@@ -25,6 +25,7 @@ from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL
 from raftreg.core.config.outside_services import wants_tls
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
+from raftreg.schema.catalog.proxies import OWN_FIELDS
 
 #: Stands for `Proxy` in the registration of a sidecar, in the place of a kind.
 PROXY: Final = "Proxy"
@@ -63,10 +64,7 @@ _SHARED_CONFIG: Final = (
     "protocol", "local_connect_timeout_ms", "local_idle_timeout_ms", "local_request_timeout_ms",
     "max_inbound_connections",
 )  # fmt: skip
-#: `raftreg proxy` writes the last four into its own registration.
-_OWN_CONFIG: Final = (
-    *_SHARED_CONFIG, "bind_address", "bind_port", "steps_aside", "program", "life", "registered_by",
-)  # fmt: skip
+_OWN_CONFIG: Final = (*_SHARED_CONFIG, "bind_address", "bind_port", *OWN_FIELDS)
 _UPSTREAM_CONFIG: Final = ("connect_timeout_ms", "limits", "passive_health_check", "protocol")
 #: Both proxies accept a head of this size.
 _HEADERS_KB: Final = 60

@@ -103,6 +103,21 @@ def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Fo
         yield _problem(widest, state, wall_s, experiments.get(name), outside.get(name))
 
 
+def rejected_calls(upstreams: Sequence[str], state: State) -> Found:
+    """Yield a warning for each service whose calls get 4xx. Without a change, clients may err."""
+    names = {_service(state, it) for it in upstreams[:SERVICES_MAX] if it.isprintable()}
+    for name in sorted(names):
+        yield Problem(
+            "calls_rejected",
+            f"Nearly all calls to {name} get status 4xx. Before a change, most succeeded.",
+            "Check that change. " + _NEXT[Cause.STATUS].format(name=quote(name)),
+            warning=True,
+            subject=f"service {name}",
+            reads=(("service", name),),
+            needs_change=True,
+        )
+
+
 def _service(state: State, upstream: str) -> str:
     """Return the service of an upstream, whose name may be `subset.service` or `service:port`."""
     names = (upstream, upstream.rpartition(":")[0], upstream.partition(".")[2])

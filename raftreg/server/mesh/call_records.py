@@ -26,7 +26,7 @@ from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.mesh.call_problems import failing_calls
+from raftreg.server.mesh.call_problems import failing_calls, rejected_calls
 from raftreg.server.mesh.slow_problems import slow_instances
 from raftreg.server.problems.rule import Moment
 
@@ -219,7 +219,9 @@ class CallRecords:
         if self._statistics is not None:
             failing = self._statistics.failing.present(self._clock.monotonic())
             slow = self._statistics.slow.present(self._clock.monotonic())
+            rejected = self._statistics.rejected.present(self._clock.monotonic())
             yield from failing_calls(failing, moment.state, moment.wall_s)
+            yield from rejected_calls(rejected, moment.state)
             yield from slow_instances(slow, moment.state, moment.wall_s)
 
     def _leading(self) -> CallStatistics:

@@ -165,7 +165,9 @@ class ProblemKeeper(Collector):
             else:
                 entries = self._entries
         found = await finish(first_of(entries, query.subject))
-        return Listing(tuple(map(self._evidence.added_to, found.entries)), found.omitted)
+        explained = map(self._evidence.added_to, found.entries)
+        kept = (it for it in explained if it.changes or not it.problem.needs_change)
+        return Listing(tuple(kept), found.omitted)
 
     def _pass(self) -> Steps[list[Entry]]:
         """Run all rules. A rule that raises becomes a problem itself, and stops no other one."""

@@ -25,6 +25,10 @@ from raftreg.server.history.table import Where, between
 RECENT_MS: Final = 90_000
 #: A lost right may show only at the next start of a program.
 LATE_MS: Final = 3_600_000
+#: The server that has dated a change may be ahead of the leader.
+SKEW_MS: Final = 1000
+#: A program that stops fails its check first, and is deregistered within this time.
+_STOP_MS: Final = 20_000
 _RECORDS_MAX: Final = 1000
 _BYTES_MAX: Final = 1 << 20
 _QUOTED: Final = re.compile(r'"([^"\\]*)"')
@@ -36,13 +40,13 @@ Filed = tuple[Record, bytes | None, Changed]
 
 
 def recent_changes(
-    until_ms: int, services: list[str], keys: list[str], folder: Folder
+    since_ms: int, services: list[str], keys: list[str], folder: Folder
 ) -> dict[str, list[Filed]]:
     """Return the changes up to a time by thing, the newest first. Runs in the history's thread."""
-    until = folder.index_at(until_ms), END
 
     def read(part: Part, span_ms: int, sql: str, *names: str) -> list[Stored]:
-        where = between((folder.index_at(until_ms - span_ms), END), until)
+        ends = since_ms - span_ms, since_ms + (_STOP_MS if part == "catalog" else SKEW_MS)
+        where = between(*((folder.index_at(it), END) for it in ends))
         where &= Where(sql, (msgspec.json.encode(names).decode(),) if "?" in sql else ())
         file, size = folder.files[part], _BYTES_MAX if part == "catalog" else 0
         rows, _ = file.table.select(where, "by_place", "idx DESC, pos DESC", _RECORDS_MAX, size)

@@ -22,8 +22,8 @@ from raftreg.mesh.settings_reader import healthy_min
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.problems import Problem
 from raftreg.runtime.steps import Steps
-from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
-from raftreg.server.problems.recent import RECENT_MS, Filed, leaves
+from raftreg.schema.catalog.proxies import OWN_FIELDS, SIDECAR_SUFFIX
+from raftreg.server.problems.recent import RECENT_MS, SKEW_MS, Filed, leaves
 
 CHANGES_MAX: Final = 3
 DIFFERENCES_MAX: Final = 5
@@ -32,6 +32,8 @@ VALUE_CHARS_MAX: Final = 200
 _TOGETHER_MS: Final = 30_000
 _TARGETS_MAX: Final = 16
 _FILED_MAX: Final = 200
+#: Paths in a registration that no user has set.
+_NOT_SET: Final = {"id", "meta.registered_by", *(f"proxy.Config.{it}" for it in OWN_FIELDS)}
 
 #: A field of a row with a value: kind, name, host, path and value.
 Value = tuple[str, str, str, str, str]
@@ -99,7 +101,8 @@ class Related:
                 differences = (
                     self._of_row(record, former) if record.node else [each] * bool(each[0])
                 )
-                if differences is not None:
+                is_late = record.time_ms > since_ms + SKEW_MS
+                if differences is not None and (not is_late or (differences and problem.after_s)):
                     rows.update([row] if record.node or record.kind == "key" else ())
                     self._add(found, record, differences)
         last = sorted(found.values(), key=lambda it: it.place, reverse=True)[:CHANGES_MAX]
@@ -176,7 +179,9 @@ class Related:
             return [it for it in _fields(before, after or before) if it[0] == "address"] or None
         elif former:
             lost = [decode(former, type=ServiceInstance)]
-            if present := catalog.service(record.node, record.name):
+            rows = (it for it in catalog.services_of(record.node) if it.name == record.service)
+            new = (it for it in rows if it.create_index > record.index)  # it may have another id
+            if present := catalog.service(record.node, record.name) or next(new, None):
                 return _fields(lost[0], present) or None
         sorts = ((_sort_of(it), self._healthy.get(fold(it.name))) for it in lost)
         return [] if any(left is not None and it not in left for it, left in sorts) else None
@@ -184,8 +189,7 @@ class Related:
 
 def _fields(old: object, new: object) -> list[Changed]:
     found, _ = diff_of(Note("", "changed", rows=(old, new))) or ((), False)
-    # A sidecar draws this value anew at each start.
-    return [it for each in found for it in leaves(*each) if it[0] != "proxy.Config.life"]
+    return [it for each in found for it in leaves(*each) if it[0] not in _NOT_SET]
 
 
 def _cut(text: str) -> str:

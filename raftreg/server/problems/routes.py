@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.state import State
 from raftreg.decoding import JsonDecoder
 from raftreg.durations import timestamp
 from raftreg.errors import InvalidRequest
@@ -67,7 +68,7 @@ class ProblemRoutes(Endpoints):
         fresh = reading.options.consistency is not Consistency.STALE
         listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
         reading.check()
-        found = shown(listing, reading.access)
+        found = shown(listing, reading.access, self._context.machine.state)
         if not query_of(request).get("subject"):
             shows = partial(reading.access.rights.allows, Resource.NODE, level=Level.READ)
             hosts = await finish(hosts_json(self._context.machine.state, shows))
@@ -94,15 +95,15 @@ def may_read(rights: Rights, read: Read) -> bool:
     return (rights.allows if name else rights.allows_below)(Resource(resource), name, Level.READ)
 
 
-def shown(listing: Listing, access: Authorization) -> ProblemListJson:
+def shown(listing: Listing, access: Authorization, state: State) -> ProblemListJson:
     """Return the list for a reader. Whether it is complete depends on the rights alone."""
     is_complete = access.rights.reads_catalog and may_read(access.rights, OPERATOR)
-    rows = tuple(_rows(listing, access, is_complete=is_complete))
+    rows = tuple(_rows(listing, access, state, is_complete=is_complete))
     return ProblemListJson(is_complete, listing.omitted if is_complete else 0, rows)
 
 
 def _rows(
-    listing: Listing, access: Authorization, *, is_complete: bool
+    listing: Listing, access: Authorization, state: State, *, is_complete: bool
 ) -> Iterator[ListedProblemJson]:
     for entry in listing.entries:
         lacking = [read for read in entry.problem.reads if not may_read(access.rights, read)]
@@ -112,7 +113,7 @@ def _rows(
                 host=entry.host,
                 since=timestamp(entry.since_ms),
                 settling=not entry.is_lasting,
-                changes=() if lacking else tuple(shown_changes(entry.changes, access)),
+                changes=() if lacking else tuple(shown_changes(entry.changes, access, state)),
             )
 
 

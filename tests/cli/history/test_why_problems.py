@@ -53,3 +53,16 @@ async def test_a_narrow_token_is_told_that_problems_may_be_missing(server, shell
     found = json.loads(ran.out)
     assert (ran.code, found["Problems"], found["ProblemsComplete"]) == (0, [], False)
     assert "this token may not read the whole list" in ran.err
+
+
+async def test_other_programs_and_services_of_its_hosts_are_left_out(server, shell):
+    facts = {
+        "`raftreg run worker` reports: It fails.": "program_failing",
+        "`raftreg run web` reports: It fails.": "program_failing",
+        "Callers of web-db get ::1.": "address_unusable",
+        "Callers of web get ::1.": "address_unusable",
+    }
+    found = [Problem(code, it, "", subject="host h1", part=it) for it, code in facts.items()]
+    server.server.context.own_problems.add_source(lambda: found)
+    out = (await shell.run("why", "web")).out
+    assert [each in out for each in facts] == [False, True, False, True]

@@ -215,3 +215,14 @@ def test_a_failing_handshake_with_an_outside_service_does_not_blame_the_mesh():
     assert "verify the name api.example against /etc/ca.pem" in found.fact
     assert "sidecar" not in str(found)
     assert "doctor" not in str(found)
+
+
+@pytest.mark.parametrize("calls", [1, 40])
+@pytest.mark.parametrize(("before", "share", "found"), [(200, 1, 1), (404, 1, 0), (200, 0.5, 0)])
+def test_4xx_is_a_symptom_if_nearly_all_calls_get_it_after_successes(calls, before, share, found):
+    fleet, rng = Fleet(), Random(1)
+    fleet.run(30, lambda *_: Outcome(status=before), calls)
+    fleet.run(30, lambda *_: Outcome(status=404) if rng.random() < share else OK, calls)
+    assert fleet.statistics.rejected.present(fleet.now_s) == ["api"] * found
+    fleet.run(4, lambda *_: OK, calls)
+    assert fleet.statistics.rejected.present(fleet.now_s) == []

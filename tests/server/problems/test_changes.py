@@ -102,6 +102,59 @@ async def test_a_timeout_is_shown_with_value_author_and_a_way_back_that_works(ri
     assert "Raftreg" not in rig.body("service-defaults", "api")
 
 
+@pytest.mark.parametrize("existed", [False, True])
+async def test_a_way_back_never_undoes_a_later_change(rig, existed):
+    if existed:
+        await rig.ok("intention", "create", "cart", "api")
+        rig.wait()
+    await rig.ok("intention", "create", "--deny", "web", "api")
+    (change,) = await rig.changes()
+    await rig.ok("intention", "create", "--deny", "report", "api")
+    with pytest.raises(AssertionError, match="read it again"):
+        await rig.undo(change)
+    assert "report" in str(rig.body("service-intentions", "api"))
+    (change,) = await rig.changes()
+    assert "`raftreg config history service-intentions api`" in change["Undo"]
+
+
+@pytest.mark.parametrize("stopped_s", [0, 5, 600])
+@pytest.mark.parametrize("new_id", ["api", "api-2"])
+async def test_an_instance_that_returns_outside_of_its_subset(rig, stopped_s, new_id):
+    subsets = {"v1": {"Filter": "Service.Meta.version == v1"}}
+    await rig.write("service-resolver", "api", DefaultSubset="v1", Subsets=subsets)
+    rig.wait()
+    check = {"Name": "c", "ServiceID": "api", "Status": "critical"}
+    await rig.api.register("n1", Check=check, SkipNodeUpdate=True)
+    await rig.rows()
+    rig.wait(3)
+    await rig.api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1", "ServiceID": "api"})
+    if stopped_s:
+        await rig.rows()
+        rig.wait(stopped_s)
+        await rig.rows()
+    await rig.register("api", ID=new_id, Meta={"version": "1.1"})
+    (row,) = await rig.lasting()
+    assert [each["Values"] for each in row["Changes"]] == [['meta.version "v1" -> "1.1"']]
+
+
+async def test_the_deleted_protocol_of_an_upstream(rig):
+    await rig.write("service-defaults", "redis", Protocol="tcp")
+    rig.wait()
+    await rig.ok("config", "delete", "service-defaults", "redis")
+    problem = Problem("wrong", "Wrong.", "", subject="service web", about=("service redis",))
+    (change,) = await rig.changes(problem)
+    await rig.undo(change)
+    assert rig.body("service-defaults", "redis")["Protocol"] == "tcp"
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+async def test_some_symptoms_are_listed_only_with_a_change(rig, has_changed):
+    if has_changed:
+        await rig.write("service-router", "api", Routes=[{"Destination": {"NumRetries": 1}}])
+    rows = await rig.rows(msgspec.structs.replace(FAILING, needs_change=True))
+    assert [len(each["Changes"]) for each in rows] == [1] * has_changed
+
+
 async def test_a_router_to_a_deleted_service(rig):
     route = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"Service": "old"}}
     await rig.write("service-defaults", "old", Protocol="http")
@@ -111,7 +164,7 @@ async def test_a_router_to_a_deleted_service(rig):
     (row,) = await rig.lasting()
     (change,) = row["Changes"]
     assert "the service-router of api leads there" in row["Fact"]
-    assert change["Undo"] == "`raftreg config delete service-router api`"
+    assert change["Undo"] == f"`raftreg config delete --cas={change['Index']} service-router api`"
 
 
 async def test_the_deletion_of_a_target_is_shown_and_not_the_router_that_worked(rig):
@@ -220,11 +273,14 @@ async def test_maintenance_of_the_last_instance(rig):
     assert await rig.texts() == ['n1: maintenance "kernel"']
 
 
-async def test_a_key_is_shown_without_its_values(rig):
-    for value in ("SECRET1", "SECRET2"):
-        await rig.ok("kv", "put", "a", value)
+@pytest.mark.parametrize(
+    ("words", "text"), [(("put", "a", "SECRET2"), "changed"), (("delete", "a"), "deleted")]
+)
+async def test_a_key_is_shown_without_its_values(rig, words, text):
+    await rig.ok("kv", "put", "a", "SECRET1")
+    await rig.ok("kv", *words)
     (change,) = await rig.changes(Problem("fails", "Fails.", "", about=("key a",)))
-    assert (change["Text"], "SECRET" in str(change)) == ("changed key a", False)
+    assert (change["Text"], "SECRET" in str(change)) == (f"{text} key a", False)
     await rig.undo(change)
     assert (await rig.ok("kv", "get", "a")).out.strip() == "SECRET1"
 
@@ -242,8 +298,8 @@ async def test_harmless_and_unrelated_changes_are_left_out(rig):
 
 
 async def test_a_mere_restart_of_a_sidecar_is_no_change(rig):
-    for life in "ab":
-        proxy = {"DestinationServiceName": "api", "Config": {"life": life}}
+    for config in ({"life": "a"}, {"life": "b", "steps_aside": True, "program": "run:1"}):
+        proxy = {"DestinationServiceName": "api", "Config": config}
         await rig.register("api-sidecar-proxy", Kind="connect-proxy", Proxy=proxy)
     assert await rig.changes(FAILING) == []
 
