@@ -199,8 +199,7 @@ class RejectedCalls:
             has_worked = name in self._bad or good.failures >= FAILURES_OF_PART_MIN
             if has_worked and bad.failed >= bad.calls * SHARE_REJECTED:
                 self._bad[name], bad.until_s = bad, now_s + QUIET_S + pause_s
-                is_long = now_s - bad.began_s >= LASTING_S
-                bad.is_lasting = is_long and bad.failures >= FAILURES_OF_PART_MIN
+                bad.is_lasting = now_s - bad.began_s >= LASTING_S and bad.failures >= FAILURES_MIN
             else:
                 self._bad.pop(name, None)
 

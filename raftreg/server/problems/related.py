@@ -179,7 +179,7 @@ class Related:
             return [it for it in _fields(before, after or before) if it[0] == "address"] or None
         elif former:
             lost = [decode(former, type=ServiceInstance)]
-            rows = (it for it in catalog.services_of(record.node) if it.name == record.service)
+            rows = [it for it in catalog.services_of(record.node) if it.name == record.service]
             new = (it for it in rows if it.create_index > record.index)  # it may have another id
             if present := catalog.service(record.node, record.name) or next(new, None):
                 return _fields(lost[0], present) or None

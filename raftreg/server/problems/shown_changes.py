@@ -49,10 +49,9 @@ def _undo(record: Record, state: State) -> str:
         return _undo_entry(record, state)
     if kind == "key":  # the command skips keys that have changed since
         return f"`{command('kv undo', str(record.index))}`"
-    row = (state.catalog.check if kind == "check" else state.catalog.service)(
-        record.node, record.name
-    )
-    if (row := row or state.acl.policies.get(record.name)) and row.modify_index > record.index:
+    find = state.catalog.check if kind == "check" else state.catalog.service
+    row = find(record.node, record.name) or state.acl.policies.get(record.name)
+    if row and row.modify_index > record.index:
         return ""
     if kind == "check":
         instance = record.name.partition(":")[2]
