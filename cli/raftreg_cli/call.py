@@ -313,7 +313,7 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
             async with (
                 connect(servers) as client,
                 explained(client, context.meta, has_token=bool(target.token())),
-                nullcontext() if remote else _reporting(client, name, options),
+                nullcontext() if remote else _reporting(client, name, options, servers),
             ):
                 assert isinstance(target.tls, TlsOptions)
                 if remote and remote.directory and target.file and not addresses:
@@ -331,7 +331,7 @@ def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., No
 
 
 def _reporting(
-    client: RegistryClient, name: str, options: dict[str, Any]
+    client: RegistryClient, name: str, options: dict[str, Any], servers: Sequence[str]
 ) -> AbstractAsyncContextManager[None]:
     """Return the context in which a long-running command reports how it fares."""
     if name not in imports.LONG_RUNNING or any(map(options.get, ("once", "dry", "dry_run"))):
@@ -342,7 +342,10 @@ def _reporting(
     sources = [each.partition(":")[0] for each in given.get("templates", ())]
     names = [str(given[key]) for key in _NAMING if given.get(key)]
     program = " ".join(["raftreg", name, *(sources + names)[:1]])
-    return reporting(client, program, is_attended=sys.stderr.isatty())
+    is_attended = sys.stderr.isatty()
+    # With several addresses it may move on to another agent, and this one would miss it.
+    is_standing = name not in ("lock", "run") and len(servers) == 1 and not is_attended
+    return reporting(client, program, is_attended=is_attended, is_standing=is_standing)
 
 
 def reads[F: Callable[..., Any]](command: F) -> F:

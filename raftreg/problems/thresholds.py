@@ -14,6 +14,10 @@ FAILURES_MIN: Final = 3
 LASTING_S: Final = 15.0
 #: Failures that a client may have caused count once this many clients have them.
 CLIENTS_MIN: Final = 2
+#: In place of a cause: an attempt has run for `LASTING_S` without a failure, and goes on.
+RUNS_WELL: Final = "runs well"
+#: The time between two failures in a row may grow by this much.
+_JITTER_S: Final = 10.0
 KEYS_MAX: Final = 256
 _CAUSE_CHARS_MAX: Final = 400
 
@@ -57,8 +61,11 @@ class _Series:
     first_s: float
     quiet_s: float
     last_s: float = 0.0
+    gap_s: float = 0.0
+    ends_s: float = 0.0
     count: int = 0
     cause: str = ""
+    about: str = ""
     #: Time of the last failure of the most recent clients. None stands for this process.
     clients: dict[str | None, float] = dataclasses.field(default_factory=dict)
 
@@ -78,22 +85,31 @@ class Failures[K: Hashable]:
         self._quiet_s = quiet_s
         self._series: dict[K, _Series] = {}
 
-    def note(self, key: K, cause: str, client: str | None = None, *, quiet_s: float = 0) -> None:
+    def note(
+        self, key: K, cause: str, client: str | None = None, *, quiet_s: float = 0, about: str = ""
+    ) -> None:
         """Record the result of an attempt.
 
         Args:
             key: The kind of work.
             cause: Reason of the failure, without secrets; "" for a success, which ends the series.
+                `RUNS_WELL` ends a lasting series as soon as its next failure is overdue.
             client: The client, if its own request may be at fault.
             quiet_s: Replaces that of the object for a new series.
+            about: The thing whose changes may explain the failure; see `Problem.about`.
         """
+        if cause == RUNS_WELL:
+            if (series := self._series.get(key)) and self._lasts(series):
+                series.ends_s = min(series.ends_s, series.last_s + series.gap_s + _JITTER_S)
+            return
         series, now_s = self._series.pop(key, None), self._now()
         if not cause:
             return
-        if series is None or now_s - series.last_s > series.quiet_s:
+        if series is None or now_s > series.ends_s:
             series = _Series(now_s, quiet_s or self._quiet_s)
+        series.gap_s, series.ends_s = now_s - series.last_s, now_s + series.quiet_s
         series.last_s, series.cause = now_s, cause[:_CAUSE_CHARS_MAX].rstrip(".")
-        series.count += 1
+        series.count, series.about = series.count + 1, about
         series.clients.pop(client, None)
         series.clients = dict([*series.clients.items(), (client, now_s)][-CLIENTS_MIN:])
         self._series[key] = series
@@ -103,8 +119,12 @@ class Failures[K: Hashable]:
     def lasting(self) -> dict[K, str]:
         """Return the last cause of each kind of work that keeps failing."""
         now_s, known = self._now(), self._series.items()
-        self._series = {key: each for key, each in known if now_s - each.last_s <= each.quiet_s}
+        self._series = {key: each for key, each in known if now_s <= each.ends_s}
         return {key: each.cause for key, each in self._series.items() if self._lasts(each)}
+
+    def about(self, key: K) -> str:
+        """Return `about` of the last failure of work that `lasting` has returned."""
+        return self._series[key].about
 
     def _lasts(self, series: _Series) -> bool:
         since_s = self._now() - series.quiet_s

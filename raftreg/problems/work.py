@@ -4,13 +4,15 @@ Servers and agents collect the notes in a `Work`. Long-running commands send the
 (`raftreg.client.work_reports`). In other processes a note has no effect.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
-from raftreg.problems import Problem
+from raftreg.problems import LOOK_EVERY_S, Problem
 from raftreg.problems.thresholds import Failures
 
 WORK_PATH: Final = "/v1/agent/work"
@@ -19,7 +21,13 @@ NAMES_MAX: Final = 8
 CHARS_MAX: Final = 250
 #: Problems of one kind that a process lists.
 SHOWN_MAX: Final = 5
+#: An attempt hangs if it has run for this long, and a change waits for its end.
+HANGS_S: Final = 60.0
+#: Time between two signs of life of a standing program.
+ALIVE_EVERY_S: Final = 20.0
 _Text = Annotated[str, msgspec.Meta(max_length=CHARS_MAX)]
+_Pairs = Annotated[tuple[tuple[_Text, _Text], ...], msgspec.Meta(max_length=2 * NAMES_MAX)]
+Life = Literal["", "runs", "ends"]
 
 
 class Kind(NamedTuple):
@@ -30,11 +38,15 @@ class Kind(NamedTuple):
         quiet_s: A series of failures ends after this time without a further one.
         stays_after: In a command, the work counts as failing from this number of failures in a row
             until a success, since the next attempt may be far away. 0: each failure counts once.
+        has_ended: The attempt is over, so it adds to the failures in a row.
+        about: In a command, the key whose changes may explain the failure: "key PATH".
     """
 
     problem: Problem
     quiet_s: float = 90.0  # longer than the period of the slowest loop
     stays_after: int = 0
+    has_ended: bool = True
+    about: str = ""
 
 
 RETRIED: Final = Kind(
@@ -62,11 +74,30 @@ def note(name: str, cause: str, kind: Kind = RETRIED) -> None:
 
     Args:
         name: Begins a sentence, such as "Writing /etc/hosts".
-        cause: Reason of the failure; "" for a success.
+        cause: Reason of the failure; "" or `RUNS_WELL` for a success.
         kind: Decides about the problem.
     """
     if (collect := collector.get()) is not None:
         collect(name, cause, kind)
+
+
+@contextmanager
+def attempt(name: str, has_waiting: Callable[[], bool]) -> Iterator[None]:
+    """Note a block as failing while it hangs; see `HANGS_S`. The caller notes its result."""
+    loop = asyncio.get_running_loop()
+
+    def look(ran_s: float) -> None:
+        nonlocal timer
+        if has_waiting():
+            cause = f"it has run for {ran_s // 60:.0f}m, and a change waits"
+            note(name, cause, STANDING._replace(has_ended=False))
+        timer = loop.call_later(LOOK_EVERY_S, look, ran_s + LOOK_EVERY_S)
+
+    timer = loop.call_later(HANGS_S, look, HANGS_S)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class Work:
@@ -101,4 +132,8 @@ class WorkReport(msgspec.Struct, frozen=True):
     """The attempts of a program since its last report, each as name and cause; see `note`."""
 
     program: _Text
-    attempts: Annotated[tuple[tuple[_Text, _Text], ...], msgspec.Meta(max_length=2 * NAMES_MAX)]
+    attempts: _Pairs
+    #: Name and `Kind.about` of failing work.
+    about: _Pairs = ()
+    #: A standing program says that it runs, and that it ends in order.
+    life: Life = ""

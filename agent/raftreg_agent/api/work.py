@@ -24,12 +24,15 @@ from raftreg.http.connection_kind import is_from_this_host
 from raftreg.http.operation import internal_route
 from raftreg.http.request_body import read_body
 from raftreg.http.request_origin import agent_of
-from raftreg.problems import Problem
-from raftreg.problems.thresholds import Failures
+from raftreg.problems import LOOK_EVERY_S, Problem
+from raftreg.problems.thresholds import KEYS_MAX, RUNS_WELL, Failures
 from raftreg.problems.work import NAMES_MAX, SHOWN_MAX, WORK_PATH, WorkReport
 from raftreg_agent.local import LocalAgent
 
 SENDERS_MAX: Final = 64
+#: A standing program is missed after this time without a report, and until `FORGOTTEN_S`.
+SILENT_S: Final = 90.0
+FORGOTTEN_S: Final = 3600.0
 _BODY_BYTES_MAX: Final = 64 << 10
 _reports: Final = JsonDecoder[WorkReport](WorkReport)
 
@@ -49,6 +52,9 @@ class WorkRoutes:
         self._now = local.now
         #: Failures by program and work, and the last token. The newest sender is the last.
         self._senders: dict[_Sender, tuple[Failures[tuple[str, str]], Accepted | None]] = {}
+        #: Time of the last report of the standing programs of this host, the newest last.
+        self._heard_s: dict[str, float] = {}
+        self._looked_s = self._now()
         local.problems.add_source(self._problems)
 
     @internal_route(f"PUT {WORK_PATH}", needs=PUBLIC)
@@ -59,12 +65,18 @@ class WorkRoutes:
             report = _reports.decode(await read_body(request, _BODY_BYTES_MAX, "report"))
         except msgspec.DecodeError as error:
             raise InvalidRequest(f"Request decode failed: {error}") from error
-        if report.attempts:
+        # Not by token, which may be rotated. Programs elsewhere may move on to another server.
+        if report.life and not sender.address:
+            self._heard_s.pop(report.program, None)
+            if report.life == "runs":
+                heard = [*self._heard_s.items(), (report.program, self._now())]
+                self._heard_s = dict(heard[-KEYS_MAX:])
+        if sender in self._senders or {it for _, it in report.attempts} - {"", RUNS_WELL}:
             new = Failures[tuple[str, str]](self._now, keys_max=4 * NAMES_MAX)
             failures, _ = self._senders.pop(sender, (new, None))
             self._senders[sender] = failures, token
             for name, cause in report.attempts:
-                failures.note((report.program, name), cause)
+                failures.note((report.program, name), cause, about=dict(report.about).get(name, ""))
             if len(self._senders) > SENDERS_MAX:  # other hosts give way first
                 del self._senders[min(self._senders, key=lambda each: not each.address)]
         return web.Response()
@@ -72,8 +84,26 @@ class WorkRoutes:
     def _problems(self) -> Iterator[Problem]:
         """Yield a problem for each program. Senders take turns, and warnings come last."""
         turns = zip_longest(*(_of_sender(key, *each) for key, each in self._senders.items()))
-        found = sorted(filter(None, chain(*turns)), key=lambda each: each.warning)
+        found = sorted(filter(None, chain(*turns, self._silent())), key=lambda each: each.warning)
         yield from islice(found, SHOWN_MAX)
+
+    def _silent(self) -> Iterator[Problem]:
+        """Yield the missed programs. A stall forgets the others, whose last report may be lost."""
+        before_s, self._looked_s = self._looked_s, self._now()
+        has_stalled = self._looked_s - before_s > 2 * LOOK_EVERY_S
+        for program, heard_s in reversed([*self._heard_s.items()]):
+            silent_s = self._looked_s - heard_s
+            if silent_s > FORGOTTEN_S or (has_stalled and before_s - heard_s <= SILENT_S):
+                del self._heard_s[program]
+            elif silent_s > SILENT_S:
+                fact = f"`{program}` no longer reports, and did not say that it was stopped."
+                remedy = "Start it again. If it is no longer needed, this ends within an hour."
+                part = f"{crc32(program.encode()):08x}"
+                yield Problem("program_failing", _shown(fact), remedy, warning=True, part=part)
+
+
+def _shown(text: str) -> str:
+    return "".join(char if char.isprintable() else " " for char in without_secrets(text))
 
 
 def _sender_of(request: web.Request) -> tuple[_Sender, Accepted | None]:
@@ -102,13 +132,13 @@ def _of_sender(
     origin += f" (token {token.accessor[:8]})" if token else ""
     for program, rows in programs.items():
         told = " ".join(f"{name} keeps failing: {cause}." for name, cause in rows[:2])
-        fact = without_secrets(f"`{program}`{origin} reports: {told}")
+        about = [it for name, _ in rows if (it := failures.about((program, name)))[:4] == "key "]
         is_denied = any(cause.startswith(DENIALS) for _, cause in rows)
         yield Problem(
             "program_failing",
-            "".join(char if char.isprintable() else " " for char in fact),
+            _shown(f"`{program}`{origin} reports: {told}"),
             "The log of that program has more.",
             warning=bool(sender.address) or not sender.is_known,
             part=f"{crc32(repr((sender, program)).encode()):08x}",  # it is logged
-            about=(f"token {token.accessor}",) if token and is_denied else (),
+            about=(f"token {token.accessor}",) if token and is_denied else tuple(about),
         )

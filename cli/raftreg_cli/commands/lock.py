@@ -16,7 +16,6 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
 from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
 from raftreg.errors import LockLost, RaftregError
-from raftreg.problems.work import note
 from raftreg.runtime.clock import new_id
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
@@ -201,8 +200,7 @@ async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float, hand_ove
             program = await _run_program(held, command, guard, mark, hand_over_s)
             _dismiss(guard)
             code = await program.wait()
-            if code and not program.ending:
-                note("Its program", f"{command[0]} exited with code {code}")
+            await program.note_end(command[0])
             if hold_s and not program.ending:
                 with cancelled_by_sigterm():
                     await asyncio.sleep(until_s - now())

@@ -10,7 +10,6 @@ import structlog
 
 from raftreg.client.liveness import program_check
 from raftreg.mesh.chaos.orders import ORDERS_PATH
-from raftreg.problems.work import note
 from raftreg_agent.process.notify import STOPPING, sd_notify
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.commands.definition import ServiceOptions, service_options
@@ -156,8 +155,7 @@ class _Program:
                 self.child = program
                 code = await self._supervise(program)
                 self.child = None
-            if code and not program.ending:
-                note("Its program", f"{self._command[0]} exited with code {code}")
+            await program.note_end(self._command[0])
             if program.ending or code in FINAL_CODES:
                 return code
             if not self._restarts:

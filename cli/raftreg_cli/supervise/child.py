@@ -9,9 +9,13 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from types import TracebackType
 from typing import NamedTuple
 
+from raftreg.problems.thresholds import LASTING_S, RUNS_WELL
+from raftreg.problems.work import note
 from raftreg_cli.supervise import die_with_parent
 from raftreg_cli.supervise.environment import program_environment
+from raftreg_cli.supervise.invoke import Ended
 
+_WORK = "Its program"
 #: Signals that users and service supervisors send, which are meant for the program.
 _FORWARDED = (
     signal.SIGTERM,
@@ -72,6 +76,11 @@ class Child:
         code = await self._process.wait()
         return 128 - code if code < 0 else code
 
+    async def note_end(self, name: str) -> None:
+        """Note the exit code as a success or failure, unless the program was asked to end."""
+        if not self.ending:
+            note(_WORK, Ended(await self.wait()).failure(name))
+
     def send(self, number: signal.Signals) -> None:
         """Send a signal. Does nothing when the program has ended."""
         if self.running:
@@ -116,10 +125,12 @@ async def started(
         child = Child(process)
     except OSError as error:
         child = Child(_NotStarted(die_with_parent.report_failure(arguments, error)))
+    timer = asyncio.get_running_loop().call_later(LASTING_S, note, _WORK, RUNS_WELL)
     with _Forwarding(child) if forwards else contextlib.nullcontext():
         try:
             yield child
         finally:
+            timer.cancel()
             await asyncio.shield(child.stop(grace_s))
 
 

@@ -21,6 +21,7 @@ GRACE_S = 5.0
 _READ_BYTES = 64 * 1024
 _NOT_FOUND = 127
 _NOT_EXECUTABLE = 126
+_MEANINGS = {_NOT_FOUND: " (not found)", _NOT_EXECUTABLE: " (not executable)"}
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -42,7 +43,8 @@ class Ended(msgspec.Struct, frozen=True):
         """Describe a failure without the output; "" after a success."""
         if self.timed_out:
             return f"{program} was stopped at its time limit"
-        return f"{program} exited with code {self.code}" if self.code else ""
+        meaning = _MEANINGS.get(self.code, "")
+        return f"{program} exited with code {self.code}{meaning}" if self.code else ""
 
 
 async def invoke(

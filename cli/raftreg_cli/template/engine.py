@@ -79,6 +79,8 @@ class Failed(msgspec.Struct, frozen=True):
     message: str
     logged: str
     used: frozenset[Query]
+    #: "key PATH" if the lack of that key is the error.
+    about: str = ""
 
 
 Rendering = Complete | Waiting | Failed
@@ -98,6 +100,7 @@ class Template:
     def __init__(self, source: Path, variables: Mapping[str, str]) -> None:
         self._root = source.resolve().parent
         self._source = source
+        self._files: set[str] = set()
         self._shared: set[Query] = set()
         self._queries = _Queries({}, self._shared)
         self._variables = variables
@@ -126,6 +129,7 @@ class Template:
         path = self._root.joinpath(*split_template_path(name))
         if not os.path.isfile(path):  # noqa: PTH113  # `Path.is_file` raises for some errors
             return None
+        self._files.add(str(path))
         return read_text(path, TEXT_BYTES_MAX), str(path), None
 
     def render(self, results: Mapping[Query, Any]) -> Rendering:
@@ -140,7 +144,7 @@ class Template:
                 return self.render(results)
             if queries.missing:  # the empty results may have caused the error
                 return Waiting(frozenset(queries.used), frozenset(queries.missing))
-            return Failed(*self._explained(error), frozenset(queries.used))
+            return Failed(*self._explained(error), frozenset(queries.used), queries.about)
         if queries.missing:
             return Waiting(frozenset(queries.used), frozenset(queries.missing))
         return Complete(text, frozenset(queries.used))
@@ -162,7 +166,7 @@ class Template:
             return _syntax_error(error), _syntax_error(error)
         where = str(self._source)
         for frame in traceback.extract_tb(error.__traceback__):
-            if Path(frame.filename).is_relative_to(self._root):
+            if frame.filename in self._files:
                 where = f"{frame.filename}:{frame.lineno}"
         text = f"{where}: {str(error) or type(error).__name__}"
         if type(error) is LookupError or isinstance(error, jinja2.TemplateError):
@@ -212,6 +216,7 @@ class Template:
             return _decoded(key, value)
         if default is not _REQUIRED:
             return default
+        self._queries.about = f"key {key}"
         raise LookupError(f"there is no key {key!r} (a default helps: kv({key!r}, ''))")
 
     def _kv_tree(self, prefix: str) -> dict[str, str]:
@@ -239,6 +244,7 @@ class _Queries:
         self._ranks: dict[str, dict[str, int]] = {}
         self.used: set[Query] = set()
         self.missing: set[Query] = set()
+        self.about = ""
 
     def result(self, query: Query) -> Any:
         """Return the result of a query.

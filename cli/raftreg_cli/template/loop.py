@@ -19,7 +19,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
 from raftreg.client.work_reports import cause_of
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.problems.work import AT_CHANGES, STANDING, Kind, note
+from raftreg.problems.work import AT_CHANGES, STANDING, Kind, attempt, note
 from raftreg.runtime.clock import Clock
 from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.template import files
@@ -229,6 +229,10 @@ class Loop:
         """Return whether each file was written, and all commands have succeeded."""
         return not self._commands and all(job.settled for job in self._jobs)
 
+    def _has_waiting(self) -> bool:
+        """Return whether a change is not rendered yet."""
+        return any(job.due.at is not None for job in self._jobs)
+
     def _reload(self) -> None:
         """Replace plan and templates. If one is invalid, log it and keep the old ones."""
         self._reloading = False
@@ -272,7 +276,7 @@ class Loop:
                 if self._once:
                     raise ConfigurationError(found.message)
                 _log.error("not_rendered", file=str(job.spec.destination), reason=found.logged)
-                job.note("Rendering", found.logged, STANDING)
+                job.note("Rendering", found.logged, STANDING._replace(about=found.about))
             case Complete():
                 job.note("Rendering", "")
                 job.complete = True
@@ -289,7 +293,8 @@ class Loop:
             if job.text is None or job.attempts.due_at > now:
                 continue
             try:
-                await self._write(job, job.text)
+                with attempt(f"Writing {job.spec.destination}", self._has_waiting):
+                    await self._write(job, job.text)
             except (OSError, ConfigurationError) as problem:
                 succeeded = False
                 job.attempts.failed(self._clock.monotonic(), self._rng)
@@ -349,8 +354,10 @@ class Loop:
         for command, (spec, attempts) in list(self._commands.items()):
             if attempts.due_at > self._clock.monotonic():
                 continue
-            ended = await self._invoke(command, spec.command_timeout_s)
-            note(f"The command of {spec.destination}", ended.failure(command[0]), AT_CHANGES)
+            name = f"The command of {spec.destination}"
+            with attempt(name, lambda: len(self._commands) > 1 or self._has_waiting()):
+                ended = await self._invoke(command, spec.command_timeout_s)
+            note(name, ended.failure(command[0]), AT_CHANGES)
             fields = {"program": command[0], "code": ended.code}
             if ended.code == 0 and not ended.timed_out:
                 del self._commands[command]

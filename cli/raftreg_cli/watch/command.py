@@ -7,7 +7,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftreg.problems.work import AT_CHANGES, note
+from raftreg.problems.work import AT_CHANGES, attempt, note
 from raftreg.runtime import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
@@ -130,7 +130,8 @@ class _Watcher:
                 await self._arrived.wait()
                 self._arrived.clear()
                 while self._pending:
-                    code = await self._handle(*self._pending.take())
+                    with attempt("The handler", lambda: bool(self._pending)):
+                        code = await self._handle(*self._pending.take())
                     if once:
                         following.cancel()
                         return code

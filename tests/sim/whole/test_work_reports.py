@@ -4,25 +4,28 @@ import asyncio
 from contextlib import suppress
 
 import msgspec
+import pytest
 
 from raftreg.client.work_reports import reporting
 from raftreg.errors import Conflict, Forbidden, RaftregError
-from raftreg.problems.work import AT_CHANGES, SHOWN_MAX, note
+from raftreg.problems.thresholds import RUNS_WELL
+from raftreg.problems.work import AT_CHANGES, SHOWN_MAX, attempt, note
+from raftreg_agent.api import work as routes
 from raftreg_cli.template.follow import Follower
 from raftreg_cli.template.functions import Key
 from tests.sim.whole.run import OPERATOR
-from tests.sim.whole.test_problems import listed, names
+from tests.sim.whole.test_problems import listed, names, restart
 
 DENIED = "Permission denied: no key:write"
 
 
-def start(world, host, work, program="raftreg watch k", **options):
+def start(world, host, work, program="raftreg watch k", *, is_standing=False, **options):
     """Run a program that talks to a host. The simulated clients are on another host."""
 
     async def run():
         async with world.client(host, **options) as client:
             with suppress(RaftregError):
-                async with reporting(client, program):
+                async with reporting(client, program, is_standing=is_standing):
                     await work(client)
 
     return world.spawn(run)
@@ -94,6 +97,96 @@ def test_a_template_is_named_after_the_deletion_of_its_policy_and_of_its_token(m
         assert (found["Host"], "`raftreg template in.j2`" in found["Fact"]) == ("a1", True)
         own = agent.app.local.problems.all()
         assert [each.about for each in own if each.code == "program_failing"] == [about]
+
+
+def test_an_attempt_hangs_only_while_a_change_waits(world):
+    waiting, ends = [], asyncio.Event()
+
+    async def handle(_):
+        with attempt("The handler", lambda: bool(waiting)):
+            await ends.wait()
+        note("The handler", "", AT_CHANGES)
+        await asyncio.Event().wait()
+
+    async def end():
+        ends.set()
+
+    start(world, world.agents["a1"], handle)
+    world.run(180)
+    assert listed(world) == []
+    waiting.append("change")
+    world.run(35)
+    assert listed(world)[0]["Fact"].endswith(": it has run for 3m, and a change waits.")
+    world.spawn(end)
+    world.run(11)
+    assert listed(world) == []
+
+
+@pytest.mark.parametrize(("run_s", "success"), [(1, ""), (1, RUNS_WELL), (25, RUNS_WELL)])
+def test_the_success_of_a_new_process_ends_the_problem(world, run_s, success):
+    async def fail(_):
+        if run_s > 15:
+            await asyncio.sleep(15)
+            note("Its program", RUNS_WELL)
+        await asyncio.sleep(run_s % 15)
+        note("Its program", "job exited with code 1")
+
+    async def work(_):
+        note("Its program", success)
+        await asyncio.Event().wait()
+
+    for _ in range(5):
+        start(world, world.leader(), fail)
+        world.run(run_s + 4)
+    assert len(listed(world)) == 1
+    start(world, world.leader(), work)
+    world.run(20)
+    assert len(listed(world)) == (run_s > 15)  # the failed runs came this far, too
+    world.run(25)
+    assert listed(world) == []
+
+
+@pytest.fixture
+def standing(world, monkeypatch):
+    """Give a function that starts a standing program on a1. It runs for a time, and may die."""
+    monkeypatch.setattr(routes, "is_from_this_host", lambda _: True)
+
+    def run(program, life_s, *, dies=False):
+        async def work(client):
+            await asyncio.sleep(life_s)
+            if dies:
+                monkeypatch.setattr(client, "request", lambda *_, **__: asyncio.sleep(0))
+
+        start(world, world.agents["a1"], work, program, is_standing=True)
+
+    return run
+
+
+def test_a_standing_program_that_dies_is_a_warning_for_a_time(world, standing, monkeypatch):
+    monkeypatch.setattr(routes, "FORGOTTEN_S", 200)
+    standing("killed", 30, dies=True)
+    standing("replaced", 30, dies=True)
+    standing("stopped", 30)
+    world.run(60)
+    standing("replaced", 1000)
+    world.run(80)
+    (found,) = listed(world)
+    assert (found["Host"], found["Warning"]) == ("a1", True)
+    assert found["Fact"].startswith("`killed` no longer reports")
+    world.run(100)
+    assert listed(world) == []
+
+
+@pytest.mark.parametrize("stall_s", [0, 3, 100])
+def test_a_program_is_not_missed_after_a_restart_or_stall_of_its_agent(world, standing, stall_s):
+    standing("runs", 1000)
+    standing("stops meanwhile", 31)
+    world.run(30)
+    agent = world.agents["a1"]
+    agent.pause(stall_s) if stall_s else restart(world, agent, 5)
+    for _ in range(26):
+        world.run(5)
+        assert "program_failing" not in dict(names(world))
 
 
 def test_reports_are_limited_marked_and_hide_no_other_sender(make_world):
