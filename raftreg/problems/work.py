@@ -5,6 +5,7 @@ Servers and agents collect the notes in a `Work`. Long-running commands send the
 """
 
 import asyncio
+import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -84,20 +85,20 @@ def note(name: str, cause: str, kind: Kind = RETRIED) -> None:
 @contextmanager
 def attempt(name: str, has_waiting: Callable[[], bool]) -> Iterator[None]:
     """Note a block as failing while it hangs; see `HANGS_S`. The caller notes its result."""
-    loop = asyncio.get_running_loop()
 
-    def look(ran_s: float) -> None:
-        nonlocal timer
-        if has_waiting():
-            cause = f"it has run for {ran_s // 60:.0f}m, and a change waits"
-            note(name, cause, STANDING._replace(has_ended=False))
-        timer = loop.call_later(LOOK_EVERY_S, look, ran_s + LOOK_EVERY_S)
+    async def look() -> None:
+        await asyncio.sleep(HANGS_S)
+        for ran_s in itertools.count(HANGS_S, LOOK_EVERY_S):
+            if has_waiting():
+                cause = f"it has run for {ran_s // 60:.0f}m, and a change waits"
+                note(name, cause, STANDING._replace(has_ended=False))
+            await asyncio.sleep(LOOK_EVERY_S)
 
-    timer = loop.call_later(HANGS_S, look, HANGS_S)
+    looking = asyncio.get_running_loop().create_task(look())
     try:
         yield
     finally:
-        timer.cancel()
+        looking.cancel()
 
 
 class Work:
