@@ -11,8 +11,8 @@ from tests.ui.test_services import MARKUP, register
 async def test_hosts_outside_the_catalog_are_counted(api, browser):
     await register(api, "api", "n1", "passing")
     row = Invitation(secret_hash=hash_secret("i"))
-    joining = InvitationCreate(invitation=row), host_admit(row, "gone", "secret", 0)
-    for command in (*joining, drain_of("patched", MARKUP)):
+    joining = [host_admit(row, name, name, 0) for name in ("gone", "patched")]
+    for command in (InvitationCreate(invitation=row), *joining, drain_of("patched", MARKUP)):
         await api.server.context.writes.propose(command, Actor())
     await browser.open(f"{api.url}/ui/")
     await browser.shows("1 missing, 1 in maintenance", ".verdict")

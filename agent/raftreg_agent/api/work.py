@@ -21,7 +21,7 @@ from raftreg.http.access.authorizer import AUTHORIZER
 from raftreg.http.access.permissions import PUBLIC, AclNotFound
 from raftreg.http.access.redaction import without_secrets
 from raftreg.http.connection_kind import is_from_this_host
-from raftreg.http.operation import internal_route
+from raftreg.http.operation import route
 from raftreg.http.request_body import read_body
 from raftreg.http.request_origin import agent_of
 from raftreg.problems import LOOK_EVERY_S, Problem
@@ -57,9 +57,12 @@ class WorkRoutes:
         self._looked_s = self._now()
         local.problems.add_source(self._problems)
 
-    @internal_route(f"PUT {WORK_PATH}", needs=PUBLIC)
+    @route(f"PUT {WORK_PATH}", needs=PUBLIC, body=WorkReport)
     async def report(self, request: web.Request) -> web.Response:
-        """Take a `WorkReport`. Another host needs a token that is valid, or was so."""
+        """Accepts a program's report of its failing work, for the list of problems.
+
+        Not in Consul. A caller on another host needs a token that is valid, or was so.
+        """
         sender, token = _sender_of(request)
         try:
             report = _reports.decode(await read_body(request, _BODY_BYTES_MAX, "report"))

@@ -59,6 +59,7 @@ def _own() -> Iterator[Call]:
     yield everything("PUT /v1/drain/{node}?force", before=name, after=[back], at_once=1)
     yield one("DELETE /v1/drain/{node}", before=name)
     yield one("GET /v1/drain/{node}", before=name)
+    yield one("PUT /v1/agent/work", {"program": "bench", "attempts": [["Work", ""]]})
     yield one("GET /v1/status/ready")
     yield everything("GET /v1/agent/problems")
     yield everything("GET /v1/agent/mesh/sidecars")
