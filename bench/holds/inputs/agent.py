@@ -74,6 +74,11 @@ def _writes() -> Iterator[Request]:
     for enable in ("true", "false"):
         yield Request(f"PUT /v1/agent/service/maintenance/local-0?enable={enable}")
         yield Request(f"PUT /v1/agent/maintenance?enable={enable}")
+    name = [Request("GET /v1/agent/problems", keep=("node", "Node"))]
+    for method in ("PUT", "GET", "DELETE"):
+        yield Request(f"{method} /v1/drain/{{node}}", expect=(200, 409), before=name)
+    attempts = [[f"{n}" + "x" * 240, "x" * 250] for n in range(16)]
+    yield Request("PUT /v1/agent/work", {"program": "bench", "attempts": attempts})
     yield Request("PUT /v1/agent/reload")
     yield Request("PUT /v1/agent/token/dns", {"Token": Token.WIDE.secret})
     yield Request("PUT /v1/agent/force-leave/server-1")

@@ -18,9 +18,9 @@ _SERVICE: Final = re.compile(r"(\w[\w.-]*?)(?:-sidecar-proxy)?$", re.ASCII)
 _KEY: Final = re.compile(r"(?:^|[ '])app/(\w[\w.-]*)(?:[/ ']|$)", re.ASCII)
 #: Commands in a text that need root: on this host, or else on a server.
 _PRIVILEGED: Final = re.compile(
-    r"(?<!after )`raftreg (?:(leave|join|reload|maint|operator recover|acl reset)|acl|chaos on"
-    r"|datacenter (?:invite|join|remove)|forget|invite|operator raft remove|snapshot"
-    r"|mesh rotate-root)\b[^`]*`"
+    r"(?<!after )`raftreg (?:(leave|join|reload|maint(?![^`]*--node)|operator recover|acl reset)"
+    r"|acl|chaos on|datacenter (?:invite|join|remove)|forget|invite|operator raft remove|snapshot"
+    r"|maint|mesh rotate-root)\b[^`]*`"
     r"( on (?:a|another) server)?"
 )
 

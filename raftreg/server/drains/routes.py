@@ -116,11 +116,13 @@ class Drains(Endpoints):
         node = state.catalog.node_named(name)
         asked, name = name, node.name if node else name
         row = state.catalog.service(name, service_id)
-        # A user may have given the name of the service, and is then told its ids.
-        if not (
-            service_id and access.has(Resource.SERVICE, row.name if row else service_id, level)
-        ):
+        if not service_id:
             access.require(Resource.NODE, name, level, (Resource.NODE, asked))
+        elif not access.has(Resource.NODE, name, level):
+            # A user may have given the name of the service, and is then told its ids.
+            service = row.name if row else service_id
+            told = service if access.has(Resource.SERVICE, service, Level.READ) else service_id
+            access.require(Resource.SERVICE, service, level, (Resource.SERVICE, told))
         if node is None and accessors_of(name)[0] not in state.acl.tokens:
             raise NotFound(f"there is no host {quoted(name)}")
         if service_id and row is None:
