@@ -32,7 +32,9 @@ MISSED_MAX: Final = 3
 _REST_FACTOR: Final = 10
 REST_S_MAX: Final = 0.5
 #: Share of the time that regular passes may take.
-_SHARE_MAX: Final = 0.02
+_SHARE_MAX: Final = 0.015
+#: Reports and copies of the list must outlast it.
+_PERIOD_S_MAX: Final = 4 * LOOK_EVERY_S
 
 _log = structlog.get_logger(__name__)
 
@@ -191,7 +193,7 @@ class ProblemKeeper(Collector):
 
 def period_s(pass_s: float) -> float:
     """Return the time between regular passes. Long passes, as in a large outage, are rarer."""
-    return LOOK_EVERY_S * (1 if pass_s < _SHARE_MAX * LOOK_EVERY_S else 2)
+    return min(max(pass_s / _SHARE_MAX, LOOK_EVERY_S), _PERIOD_S_MAX)
 
 
 def _failed(rule: Rule) -> Problem:

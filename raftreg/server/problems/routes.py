@@ -53,7 +53,7 @@ class ProblemRoutes(Endpoints):
         needs=BY_HANDLER,
         query=[
             Param("subject", "only those of this subject, such as `service web`"),
-            Param("stale", "the leader's last result, up to 10 s old", Flag),
+            Param("stale", "the leader's last result, up to 20 s old", Flag),
         ],
         answer=ProblemListJson,
     )
