@@ -42,6 +42,7 @@ class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     Attributes:
         services: The services that it has taken out. A host that stops leaves the catalog.
         accessor: The token that has asked for its start or end, for the history.
+        is_joined: The host had a token of `raftreg join`, whose end says that it will not return.
     """
 
     node: str
@@ -50,6 +51,7 @@ class Drain(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     phase: Phase = Phase.STARTING
     services: tuple[str, ...] = ()
     accessor: str = ""
+    is_joined: bool = False
 
     @property
     def name(self) -> str:

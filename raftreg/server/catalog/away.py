@@ -63,11 +63,16 @@ def away_problems(state: State) -> Found:
         yield from _missing([name for name in missing if missing[name] is is_dormant], is_dormant)
     for host in (yield from _drained_hosts(state, bool)):
         if host.state != "alive":
-            name = shlex.quote(host.node)
+            name, drain = shlex.quote(host.node), host_drain(state.config, host.node)
+            end = (
+                f"forget {name}"
+                if drain and drain.is_joined
+                else f"maint --disable --yes --node {name}"
+            )
             yield Problem(
                 "maintenance_overdue",
                 f"Host {host.node} is in maintenance, and has been {host.state} for over an hour.",
-                f"Start it. If it will not return, run `sudo raftreg forget {name}` on a server.",
+                f"Start it. If it will not return, run `sudo raftreg {end}` on a server.",
                 warning=True,
                 subject=f"host {host.node}",
                 reads=(("node", host.node),),

@@ -4,7 +4,7 @@ An instance is *out* while it has a drain, also before its agent has started the
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 from shlex import quote
 from typing import Final, NamedTuple
 
@@ -73,7 +73,8 @@ def awaited(state: State, drain: Drain) -> tuple[str, ...]:
     """
 
     def is_awaited(service: str) -> bool:
-        hosts = {row.node for row in islice(state.catalog.iter_instances(service), _LOOKED_AT_MAX)}
+        rows = chain(state.catalog.iter_instances(service), state.catalog.connected(service))
+        hosts = {row.node for row in islice(rows, _LOOKED_AT_MAX)}
         return len(hosts) < 2 and drain.node not in hosts
 
     return () if drain.service_id else tuple(filter(is_awaited, drain.services))

@@ -75,6 +75,7 @@ class _Seen:
 
     index: int
     since_s: float
+    heard_s: float
     renewals: int = 0
     #: The first and the last of the present series of questions about its progress.
     first_asked_s: float = -math.inf
@@ -133,7 +134,7 @@ class DrainKeeper:
         earlier orders. So no change of the maintenance is in flight.
         """
         seen, now_s = self._seen_of(drain), self._now()
-        seen.renewals += 1
+        seen.renewals, seen.heard_s = seen.renewals + 1, now_s
         if node.connections is not None:
             seen.connections, seen.counted_s = node.connections, now_s
         is_overdue = seen.renewals > RENEWALS_MAX and drain.phase is not Phase.ACTIVE
@@ -172,8 +173,7 @@ class DrainKeeper:
         state = self._context.machine.state
         self._seen = {name: it for name, it in self._seen.items() if (DRAIN, name) in state.config}
         for host, drains in drains_of(state.config).items():
-            # A joined host that reboots leaves the catalog, and keeps its token.
-            if not (state.catalog.node_named(host) or accessors_of(host)[0] in state.acl.tokens):
+            if not state.catalog.node_named(host) and all(map(self._has_gone, drains.values())):
                 self._due |= {each.name: self._command(each.name, None) for each in drains.values()}
             elif "" in drains and drains[""].phase is Phase.ENDED:
                 self._follow(drains[""])
@@ -186,6 +186,12 @@ class DrainKeeper:
             fit = (it for it in self._servers() if it.voter and not guard.why_out(state, it))
             if successor := min(fit, key=lambda each: each.contact_s or 0.0, default=None):
                 await self._context.replica.transfer_leadership(successor.id)
+
+    def _has_gone(self, drain: Drain) -> bool:
+        """Return whether a host outside the catalog will not return. A reboot also removes it."""
+        if drain.is_joined:
+            return accessors_of(drain.node)[0] not in self._context.machine.state.acl.tokens
+        return self._now() - self._seen_of(drain).heard_s > self._context.settings.reap_after_s
 
     async def _answer(self, ask: Ask) -> Answer:
         """Handle a request. It may arrive twice."""
@@ -286,7 +292,7 @@ class DrainKeeper:
     def _seen_of(self, drain: Drain) -> _Seen:
         seen, index = self._seen.get(drain.name), self._index(drain.name)
         if seen is None or seen.index != index:
-            seen = self._seen[drain.name] = _Seen(index, self._now())
+            seen = self._seen[drain.name] = _Seen(index, self._now(), self._now())
         return seen
 
     def _command(self, name: str, new: Drain | None) -> ConfigSet | ConfigDelete:

@@ -9,7 +9,8 @@ from aiohttp import web
 from raftreg.core import levels
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.drains import REASON_CHARS_MAX, Drain
+from raftreg.core.changes import fold
+from raftreg.core.drains import REASON_CHARS_MAX, Drain, drains_of
 from raftreg.core.results import quoted
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, Authorization, authorization_of
@@ -92,8 +93,10 @@ class Drains(Endpoints):
             query.get("service", ""),
             Level.READ if action == "show" else Level.WRITE,
         )
+        node = self._permitted(access, request.match_info["node"], service_id, level)
         drain = Drain(
-            node=self._permitted(access, request.match_info["node"], service_id, level),
+            node=node,
+            is_joined=accessors_of(node)[0] in context.machine.state.acl.tokens,
             service_id=service_id,
             reason=query.get("reason", "")[:REASON_CHARS_MAX],
             accessor=actor_of(request).accessor,
@@ -123,7 +126,8 @@ class Drains(Endpoints):
             service = row.name if row else service_id
             told = service if access.has(Resource.SERVICE, service, Level.READ) else service_id
             access.require(Resource.SERVICE, service, level, (Resource.SERVICE, told))
-        if node is None and accessors_of(name)[0] not in state.acl.tokens:
+        is_away = accessors_of(name)[0] in state.acl.tokens or fold(name) in drains_of(state.config)
+        if node is None and not is_away:
             raise NotFound(f"there is no host {quoted(name)}")
         if service_id and row is None:
             meant = ", ".join(each.id for each in state.catalog.services_named(name, service_id))

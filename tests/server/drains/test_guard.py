@@ -107,3 +107,10 @@ def test_only_connections_to_a_sidecar_are_waited_for_beyond_the_grace_period():
     assert set(waits(None, 5)) == {"Its"}
     assert waits(both, 31) == ["api-1-sidecar-proxy"]
     assert waits(None, 31) == []
+
+
+def test_a_caller_without_an_instance_has_returned_with_its_sidecar():
+    fleet = Fleet()
+    fleet.host("n1", sidecar_of(instance()))
+    assert fleet.wanted("n1").services == ("api",)
+    assert guard.awaited(fleet.state, fleet.wanted("n1")) == ()

@@ -209,3 +209,18 @@ def test_connections_are_counted_anew_for_an_instance_that_was_out_before(make_w
     assert "has not counted" in world.json(a1, "GET", "drain/a1")["Remaining"][0]
     world.run(3)
     assert world.json(a1, "GET", "drain/a1")["Remaining"] == ["api has 2 open connections."]
+
+
+def test_the_drain_of_a_host_without_a_token_outlasts_its_stop_but_not_for_ever(make_world):
+    world = make_world({"reap_after_s": 60.0}, agents=2)
+    a1, a2 = world.agents.values()
+    for agent in (a1, a2):
+        put(world, agent, "agent/service/register", {"Name": "db", "Port": 80})
+    world.json(a2, "PUT", "drain/a1")
+    world.run(3)
+    a1.terminate()
+    world.run(10)
+    assert "a1" not in world.leader().registry.state.catalog.nodes
+    assert b"In maintenance: a1." in world.request(a2, "PUT", "drain/a2").body
+    world.run(60)
+    assert drains(world) == {}
