@@ -36,6 +36,7 @@ NOT_VISITED = {
     "it only selects a log line, or advice of `doctor`": """
         tls.reloading.* *.BACKUP_AFTER_S mesh.chaos.findings.* *.dates.CHECK_EVERY_S""",
     "ages of problems; see tests/sim/whole/test_missing_hosts.py": "server.catalog.away.*",
+    "it ends with the agent; see tests/sim/whole/test_work_reports.py": "api.work.FORGOTTEN_S",
     "it only selects when a command asks": "commands.hosts._MAY_RETURN_S",
     "it only selects records of the history; see tests/server/problems": "*.recent.LATE_MS",
     "renewals are not stored, so a new leader must give a full term": "Session.ttl_s",
