@@ -224,19 +224,6 @@ async def test_it_comes_and_goes_with_its_service(
         await web.told(ID)
 
 
-async def test_a_service_without_a_port_only_calls(
-    client: RegistryClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """No sidecar is registered that could never pass its check."""
-    monkeypatch.setattr(registrations, "INTERVAL_S", 0.01)
-    await client.agent.register_service({**WEB, "Port": 0})
-    async with sidecar(client) as web:
-        await web.told("")
-        assert (web.registration.no_service, await registered(client)) == (True, None)
-        await client.agent.register_service(WEB)
-        await web.told(ID)
-
-
 async def test_which_of_several_instances_must_be_said(
     client: RegistryClient, caplog: pytest.LogCaptureFixture
 ) -> None:

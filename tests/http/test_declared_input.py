@@ -26,8 +26,13 @@ ROUTES = {
     for each in application().router.routes()
     if each.method != "HEAD" and (described := operation_of(each.handler))
 }
-#: Bodies without declared fields, and those that proxies of newer versions send to their agent.
-NOT_CHECKED = {"PUT /v1/acl/authority", "POST /v1/agent/mesh/config", "POST /v1/agent/mesh/report"}
+#: Bodies without declared fields, and those that programs of newer versions send to their agent.
+NOT_CHECKED = {
+    "PUT /v1/acl/authority",
+    "PUT /v1/agent/work",
+    "POST /v1/agent/mesh/config",
+    "POST /v1/agent/mesh/report",
+}
 NODE = {"Node": "n1", "Address": "10.0.0.1"}
 QUERY = {"Name": "q{n}", "Service": {"Service": "web", "OnlyPassing": True}}
 DEFAULTS = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}

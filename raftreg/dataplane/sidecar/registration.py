@@ -69,7 +69,7 @@ class Registration:
         instance: Id of the service instance behind the sidecar; that of the sidecar if a
             registration by hand has no service; "" while there is none.
         own: The sidecar made the registration itself.
-        no_service: The service is not registered, or has no port. It can call others all the same.
+        no_service: The service is not registered. It can call others all the same.
         serving: The sidecar accepts calls. Call `look` after a change.
         obstacle: Reason for which it accepts none, for the output of its check; "": unknown.
         refusal: Reason for which it can't register, unless a retry may help; "" without one.
@@ -318,17 +318,15 @@ class Registration:
             former: Earlier registration of a sidecar with the same id; None without one.
 
         Raises:
-            NotFound: Neither a registration nor the settings have the port of the service.
+            NotFound: The service is not registered, and the settings don't have its port.
         """
         settings = self._settings
-        is_known = service is not None and (self._is_envoy or service.get("Port"))
-        self.no_service = not (is_known or settings.local_port)
+        self.no_service = service is None and not settings.local_port
         if self.no_service:
             self._registered("")
             id_ = f" --id {settings.service_id}" if settings.service_id else ""
-            lack = "is not registered" if service is None else "has no port"
             raise NotFound(
-                f"service {settings.instance_id!r} {lack} at this agent: register it "
+                f"service {settings.instance_id!r} is not registered at this agent: register it "
                 f"with `raftreg services register --name {settings.service}{id_} --port PORT`, or "
                 "set its port with --local-port"
             )
