@@ -72,7 +72,7 @@ def test_no_guide_or_example_is_left_out():
         p.stem for p in PAGES if p.parent.name == "guides" and "$ raftreg dev" in p.read_text()
     }
     assert with_dev == {*GUIDES, "mesh", "grpc"}
-    elsewhere = {"by-name", "from-git", "pod", "prometheus"}
+    elsewhere = {"by-name", "from-git", "pod", "prometheus", "reboot"}
     folders = {path.parent.name for path in ROOT.glob("deploy/examples/*/README.md")}
     assert folders == {*EXAMPLES, *RESOLVERS, "patroni", *elsewhere}
 
