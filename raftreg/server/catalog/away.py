@@ -23,11 +23,11 @@ OVERDUE_S: Final = 3600.0
 
 def hosts_json(state: State, shows: Callable[[str], bool]) -> Steps[HostsJson]:
     """Return the missing and the drained hosts, of those whose names a caller may read."""
-    missing = yield from _missing_hosts(state, shows)
+    missing = yield from missing_hosts(state, shows)
     return HostsJson(len(missing), (yield from _drained_hosts(state, shows)))
 
 
-def _missing_hosts(state: State, shows: Callable[[str], bool]) -> Steps[dict[str, bool]]:
+def missing_hosts(state: State, shows: Callable[[str], bool]) -> Steps[dict[str, bool]]:
     """Return the joined hosts that should be in the catalog, with whether each is dormant."""
     found = {}
     for accessor in list(state.absent_since):
@@ -58,7 +58,7 @@ def _drained_hosts(state: State, shows: Callable[[str], bool]) -> Steps[tuple[Dr
 
 def away_problems(state: State) -> Found:
     """Yield the missing hosts, and the drained ones that do not return."""
-    missing = yield from _missing_hosts(state, bool)
+    missing = yield from missing_hosts(state, bool)
     for is_dormant in (False, True):
         yield from _missing([name for name in missing if missing[name] is is_dormant], is_dormant)
     for host in (yield from _drained_hosts(state, bool)):

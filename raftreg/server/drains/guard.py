@@ -23,6 +23,7 @@ from raftreg.mesh.settings_reader import healthy_min
 from raftreg.model import NODE_MAINTENANCE, SERVER_SERVICE, ServiceInstance, Status
 from raftreg.problems import OPERATOR, SETTLE_S, Found, Problem, Read
 from raftreg.runtime.steps import Steps
+from raftreg.server.catalog.away import missing_hosts
 from raftreg.server.cluster.members import Member
 from raftreg.wording import counted, listed
 
@@ -48,6 +49,13 @@ class _Supply(NamedTuple):
 
     taken: int
     left: int
+
+
+class _Away(NamedTuple):
+    """The other drains of a service, and a missing host if there is one."""
+
+    drains: list[Drain]
+    hosts: list[str]
 
 
 def services_of(state: State, drain: Drain) -> tuple[str, ...]:
@@ -84,9 +92,11 @@ def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentenc
     """Describe each service that a drain leaves below its minimum.
 
     Without a written minimum, that is 1 for a service with callers in the mesh. It is 1 for a
-    service with further instances, too: nobody knows its callers by DNS.
+    service with further instances, too: nobody knows its callers by DNS. Any service may have one
+    on a host that is missing, whose instances the catalog has forgotten.
     """
-    found = []
+    found, away = [], (yield from missing_hosts(state, bool))
+    missing = sorted(name for name, is_dormant in away.items() if not is_dormant)[:1]
     others: dict[str, list[Drain]] = {}
     for drain in list(all_drains(state.config)):
         for service in drain.services if drain.name != wanted.name else ():
@@ -94,20 +104,21 @@ def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentenc
         yield
     for service in wanted.services:
         routes, own = called.get(fold(service), set()), others.get(fold(service), [])
-        if text := (yield from _shortage(state, service, wanted, routes, own)):
-            reads = ("service", service), *(("node", each.node) for each in own)
+        if text := (yield from _shortage(state, service, wanted, routes, _Away(own, missing))):
+            hosts = (*missing, *(each.node for each in own))
+            reads = ("service", service), *(("node", each) for each in hosts)
             found.append(Sentence(text, "A service would have too few healthy instances.", reads))
     return found
 
 
 def _shortage(
-    state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], others: list[Drain]
+    state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], away: _Away
 ) -> Steps[str]:
-    """Describe the shortage of a service, which also has the drains `others`; "" for none."""
+    """Describe the shortage of a service; "" for none."""
     drains, rows = drains_of(state.config), (yield from state.catalog.scan_instances(service))
     rest = sum(row.node != wanted.node or wanted.service_id not in ("", row.id) for row in rows)
-    written = healthy_min(state.config, service)
-    needed = int(bool(routes or others or rest)) if written is None else written
+    written, others = healthy_min(state.config, service), away.drains
+    needed = int(bool(routes or rest or any(away))) if written is None else written
     if not needed:
         return ""
     more = f"`raftreg why {quote(service)}` shows the others."
@@ -115,6 +126,8 @@ def _shortage(
         more = f"In maintenance: {listed(hosts)}."
     elif others:
         more = f"It has not returned to {listed([each.node for each in others])}."
+    elif away.hosts and rest < needed:
+        more = f"{away.hosts[0]} is missing, and may have had another: start it, or forget it."
     elif rest < needed:
         more = (
             f"It has {counted(rest, 'other instance')}: add one, or lower Availability.HealthyMin."

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from raftreg.core.access.invitations import AbsentSuspend
 from raftreg.core.commands import Deregister
 from raftreg.core.drains import DRAIN, Drain
 from raftreg.mesh.reach.paths import Routing
@@ -11,6 +12,7 @@ from raftreg.model import Check, Status
 from raftreg.runtime.steps import at_once
 from raftreg.server.drains import guard, remains
 from tests.agent.mesh.test_compile import Mesh, instance, sidecar_of
+from tests.core.access.test_grants import joined
 
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
 
@@ -61,6 +63,18 @@ def test_the_last_instance_is_kept_also_while_the_other_host_reboots(service_id)
     assert fleet.refusals("n1", service_id) == expected
     fleet.run(Deregister(node="n2"))
     assert fleet.refusals("n1", service_id) == expected
+
+
+def test_a_single_instance_is_kept_while_a_host_is_missing():
+    fleet = Fleet()
+    fleet.state = joined().state  # with n1, which is not registered
+    fleet.host("n2", instance(2))
+    assert fleet.refusals("n2") == [
+        "api would have 0 healthy instances, and needs 1. n1 is missing, and may have had another: "
+        "start it, or forget it."
+    ]
+    fleet.run(AbsentSuspend(nodes=("n1",), absent_ms=0))
+    assert fleet.refusals("n2") == []
 
 
 def test_an_instance_whose_sidecar_fails_is_no_replacement():
