@@ -15,7 +15,7 @@ from raftreg.config.addresses import covers, is_address, is_loopback, join_host_
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.changes import fold
-from raftreg.model import ServiceInstance
+from raftreg.model import ServiceInstance, Status
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import LASTING_S
 from raftreg.schema.catalog.checks import CheckDefinition
@@ -34,16 +34,19 @@ def address_problem(
     node_address: str,
     bound: Collection[str],
     is_here: Callable[[str], bool | None],
+    *,
+    had_listener: bool = False,
 ) -> Problem | None:
     """Return why callers can't use an instance that has no sidecar; None if nothing shows that.
 
-    A port without a listener shows nothing: it may be forwarded, or serve UDP.
+    A port that never had a listener shows nothing: it may be forwarded, or serve UDP.
 
     Args:
         row: The instance.
         node_address: Address that its host announces.
         bound: Addresses of the listeners with its port.
         is_here: Returns whether an interface of this host has an IP address.
+        had_listener: Its port had a listener, and no check would notice the end of that.
     """
     host, warning = (row.address or node_address).strip("[]"), True
     with suppress(ValueError):
@@ -52,6 +55,9 @@ def address_problem(
     if bound and not any(covers(each, host) for each in bound) and is_here(host):
         reason, warning = f"its program listens only on {', '.join(sorted(bound))}", False
         remedy = f"Let the program listen on {host}, or run a sidecar for it."
+    elif had_listener and not bound and is_here(host):
+        reason, warning = "its program no longer listens there, and it has no check", False
+        remedy = "Start the program, or deregister the instance. A check would take it out."
     elif is_loopback(host) and not is_loopback(node_address):
         reason = "other hosts can't reach a loopback address"
     elif not is_address(host) and _NO_HOST_NAME.search(host):
@@ -70,6 +76,7 @@ class InstanceAddresses:
     def __init__(self, state: LocalState, now: Callable[[], float]) -> None:
         self._state, self._now = state, now
         self._found: dict[Problem, float] = {}  # with the time since which each was found
+        self._listened: set[tuple[str, int]] = set()  # ids and ports of instances without a check
         self._sidecars = cache(self._find_sidecars)
         state.on_service(self._sidecars.cache_clear)
 
@@ -99,7 +106,14 @@ class InstanceAddresses:
         direct = [row for row in rows if row.port and not row.kind and not self._sidecar_of(row)]
         ports = await asyncio.to_thread(listening_ports) if direct else {}
         node, is_here = self._state.node.address, cache(is_assigned)
-        found = (address_problem(row, node, ports.get(row.port, ()), is_here) for row in direct)
+        unchecked = {(row.id, row.port) for row in direct if not self._state.check_count(row.id)}
+        self._listened = {it for it in unchecked if it in self._listened or it[1] in ports}
+        is_out = any(each.status is Status.CRITICAL for each in self._state.node_checks())
+        had = () if is_out else {id_ for id_, _ in self._listened}
+        found = (
+            address_problem(row, node, ports.get(row.port, ()), is_here, had_listener=row.id in had)
+            for row in direct
+        )
         return [each for each in found if each is not None]
 
     async def look(self) -> None:

@@ -93,3 +93,23 @@ async def test_the_check_follows_the_instance(
             assert bool(shown) == (not is_usable and HOST in {address, announced})
         await local.watch.addresses.look()
         assert all(it.warning for it in local.watch.addresses.problems())
+
+
+async def test_a_listener_that_has_gone_is_missed_if_no_check_would_notice(monkeypatch):
+    monkeypatch.setattr(addresses, "LASTING_S", 0)
+    async with registry() as found:
+        local, agent = found.local, found.local.client.agent
+
+        async def missed():
+            await local.watch.addresses.look()
+            return [it.part for it in local.watch.addresses.problems() if "no longer" in it.fact]
+
+        with socket.create_server((HOST, 0)) as program:
+            place = {"Address": HOST, "Port": program.getsockname()[1]}
+            await agent.register_service({"Name": "plain", **place})
+            await agent.register_service({"Name": "checked", "Check": {"TTL": "1h"}, **place})
+            assert await missed() == []
+        await agent.register_service({"Name": "forwarded", **place})
+        assert await missed() == ["plain"]
+        await agent.maintenance(True)
+        assert await missed() == []
