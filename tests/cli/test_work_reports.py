@@ -71,6 +71,13 @@ def test_a_missing_key_names_the_line_of_the_template_and_the_key(tmp_path):
     assert found.about == "key app/a"
 
 
+def test_a_failed_rendering_names_the_key_that_was_read_last(tmp_path):
+    source = tmp_path / "in.j2"
+    source.write_text('{{ kv("a") }}{{ kv("b") | fromjson }}{{ kv("c") }}')
+    found = engine.Template(source, {}).render({Key(name): b"{," for name in "abc"})
+    assert found.about == "key b"
+
+
 def test_a_template_reports_file_and_exit_code(raftreg_here, sent, tmp_path):
     source, target = tmp_path / "in.j2", tmp_path / "out"
     source.write_text("text")

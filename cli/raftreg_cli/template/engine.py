@@ -79,7 +79,7 @@ class Failed(msgspec.Struct, frozen=True):
     message: str
     logged: str
     used: frozenset[Query]
-    #: "key PATH" if the lack of that key is the error.
+    #: "key PATH" for the key that was read last.
     about: str = ""
 
 
@@ -212,11 +212,11 @@ class Template:
     def _kv(self, key: str, default: Any = _REQUIRED) -> Any:
         """Return the text of a key. Without a default a missing key is an error."""
         value: bytes | None = self._queries.result(Key(key))
+        self._queries.about = f"key {key}"
         if value is not None:
             return _decoded(key, value)
         if default is not _REQUIRED:
             return default
-        self._queries.about = f"key {key}"
         raise LookupError(f"there is no key {key!r} (a default helps: kv({key!r}, ''))")
 
     def _kv_tree(self, prefix: str) -> dict[str, str]:
