@@ -75,6 +75,8 @@ class Ledger:
     def __init__(self, inherited: Iterable[Entry], now_s: float, reports_last_s: float) -> None:
         #: Monotonic and Unix time at which each problem was first found.
         self._began: dict[Key, tuple[float, int]] = {}
+        #: Problems that were listed. They stay so if their rule now asks for a longer time.
+        self._listed: set[Key] = set()
         #: End and entries of the report of each host; under "" those of the former leader.
         self._reports: dict[str, tuple[float, list[Entry]]] = {}
         #: Time until which a cause, by code and subject, explains its symptom.
@@ -99,7 +101,7 @@ class Ledger:
         reported = [entry for _, entries in self._reports.values() for entry in entries]
         began: dict[Key, tuple[float, int]] = {}
         causes = {key: end_s for key, end_s in self._causes.items() if end_s > now_s}
-        dated = []
+        dated, listed = [], set()
         for at, entry in enumerate((*found, *reported)):
             yield
             key = entry.key
@@ -107,9 +109,13 @@ class Ledger:
                 continue  # inherited, and found again
             first_s, since_ms = began[key] = self._began.get(key, (now_s, int(wall_s * 1000)))
             dated.append(msgspec.structs.replace(entry, since_ms=since_ms, age_s=now_s - first_s))
+            if key in self._listed and not dated[-1].is_listed:
+                problem = msgspec.structs.replace(entry.problem, after_s=dated[-1].age_s)
+                dated[-1] = msgspec.structs.replace(dated[-1], problem=problem)
+            listed.update([key] * dated[-1].is_listed)
             if dated[-1].is_listed and not entry.host and not entry.problem.warning:
                 causes[entry.problem.code, entry.problem.subject] = now_s + AFTERMATH_S
-        self._began, self._causes = began, causes
+        self._began, self._causes, self._listed = began, causes, listed
         ranks: dict[tuple[bool, ...], list[Entry]] = {}
         for entry in dated:
             yield

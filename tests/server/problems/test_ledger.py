@@ -29,6 +29,14 @@ def test_the_time_of_a_problem_begins_again_after_a_gap():
     assert update(ledger, 12, found)[0].since_ms == 1_012_000
 
 
+def test_a_listed_problem_stays_if_its_rule_asks_for_more_time():
+    ledger = Ledger((), 0, 30)
+    assert update(ledger, 0, entry())[0].is_listed
+    assert all(update(ledger, at, entry(after_s=15))[0].is_listed for at in (5, 10, 15))
+    assert update(ledger, 20) == []
+    assert not update(ledger, 25, entry(after_s=15))[0].is_listed
+
+
 def test_instances_that_restart_in_turn_never_add_up_to_an_alarm():
     ledger = Ledger((), 0, 30)
     for at in range(0, 90, 5):
