@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
@@ -14,6 +15,7 @@ from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
+from raftreg.problems.work import RETRIED, note
 from raftreg.runtime import resolver
 from raftreg.runtime.tracebacks import without_frames
 from raftreg.tls.transport import TlsChannel, TlsTransport
@@ -22,6 +24,9 @@ HANDSHAKE_S: Final = 10.0
 #: Limits on a DNS name and on its labels (RFC 1035, section 2.3.4).
 _NAME_CHARS_MAX: Final = 253
 _LABEL_CHARS_MAX: Final = 63
+_FULL: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+#: Some connections succeed meanwhile, so only a pause ends the series.
+_WITHOUT_ROOM: Final = RETRIED._replace(quiet_s=30.0)
 _OF_ERRNO: Final[Mapping[int | None, Cause]] = {
     errno.ECONNREFUSED: Cause.REFUSED,
     errno.EHOSTUNREACH: Cause.UNREACHABLE,
@@ -158,23 +163,34 @@ def cause_of(error: BaseException | None) -> Cause | None:
     return None
 
 
-def connect_cause(error: BaseException, *, is_cut: bool = False) -> Cause | None:
+def connect_cause(error: BaseException, share: float = 1.0) -> Cause | None:
     """Return the cause of a failure to connect; None if the error does not show it.
 
     Args:
         error: The error.
-        is_cut: The time limit of the call left less than the connect timeout. The end of that time
-            says nothing about the network, so it is a timeout of the call.
+        share: The part of the connect timeout that the time limit of the call has left. The end of
+            a small part says nothing about the network, so it is a timeout of the call.
     """
     if isinstance(error, TimeoutError):
-        return Cause.TIMEOUT if is_cut else cause_of(error) or Cause.UNANSWERED
+        return Cause.TIMEOUT if share < 1 / 2 else cause_of(error) or Cause.UNANSWERED
     if isinstance(error.__cause__ or error, socket.gaierror):
         return Cause.UNRESOLVED
     return cause_of(error) or _OF_ERRNO.get(getattr(error, "errno", None))
 
 
+def lacks_room(error: OSError) -> bool:
+    """Return whether process or system has no resources for a connection, and note that."""
+    if error.errno in _FULL:
+        note("Opening connections", os.strerror(error.errno), _WITHOUT_ROOM)
+    return error.errno in _FULL
+
+
 async def _connect(protocol: asyncio.Protocol, instance: Instance) -> None:
-    transport = await resolver.connect_protocol(protocol, instance.address, instance.port)
+    try:
+        transport = await resolver.connect_protocol(protocol, instance.address, instance.port)
+    except OSError as error:
+        lacks_room(error)
+        raise
     if (sock := transport.get_extra_info("socket")) is not None:
         probing(sock)
 

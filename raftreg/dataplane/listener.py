@@ -7,14 +7,13 @@ connections continue.
 
 import asyncio
 import contextlib
-import errno
 import socket
 import ssl
 from functools import partial
 from typing import Final
 
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.connections import SocketHandler
+from raftreg.dataplane.connections import SocketHandler, lacks_room
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sockets import BACKLOG
 from raftreg.errors import RaftregError
@@ -27,7 +26,6 @@ HANDSHAKES_MAX: Final = 1024
 SILENCE_S: Final = 3.0
 #: Pause after the process or the system has run out of resources for connections.
 FULL_PAUSE_S: Final = 0.5
-_FULL: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _TLS_HANDSHAKE: Final = b"\x16"  #: first byte of a TLS connection (RFC 8446, section 5.1)
 
 _log = get_logger(__name__)
@@ -102,7 +100,7 @@ class Listener:
         except BlockingIOError, InterruptedError:
             return False
         except OSError as error:
-            if error.errno not in _FULL:
+            if not lacks_room(error):
                 return True  # this client has already disconnected
             _log.error("no_room_for_connections", port=self.port, reason=error.strerror)
             self._loop.remove_reader(listening)

@@ -68,20 +68,40 @@ async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("error", "is_cut", "cause"),
+    ("error", "share", "cause"),
     [
-        (OSError(errno.ECONNREFUSED, ""), True, Cause.REFUSED),
-        (OSError(errno.EHOSTUNREACH, ""), False, Cause.UNREACHABLE),
-        (socket.gaierror(socket.EAI_NONAME, ""), False, Cause.UNRESOLVED),
-        (TimeoutError(), False, Cause.UNANSWERED),
-        (TimeoutError(), True, Cause.TIMEOUT),
-        (connections.HandshakeStalled(), False, Cause.STALLED),
-        (connections.HandshakeStalled(), True, Cause.TIMEOUT),
-        (OSError(errno.EMFILE, ""), False, None),
+        (OSError(errno.ECONNREFUSED, ""), 0.1, Cause.REFUSED),
+        (OSError(errno.EHOSTUNREACH, ""), 1, Cause.UNREACHABLE),
+        (socket.gaierror(socket.EAI_NONAME, ""), 1, Cause.UNRESOLVED),
+        (TimeoutError(), 1, Cause.UNANSWERED),
+        (TimeoutError(), 0.1, Cause.TIMEOUT),
+        (connections.HandshakeStalled(), 0.9, Cause.STALLED),
+        (connections.HandshakeStalled(), 0.1, Cause.TIMEOUT),
+        (OSError(errno.EMFILE, ""), 1, None),
     ],
 )
-def test_a_failure_to_connect_has_the_cause_that_was_seen(error, is_cut, cause):
-    assert connections.connect_cause(error, is_cut=is_cut) is cause
+def test_a_failure_to_connect_has_the_cause_that_was_seen(error, share, cause):
+    assert connections.connect_cause(error, share) is cause
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_a_sidecar_without_file_descriptors_says_so(monkeypatch):
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
+    async with environment() as env:
+        await env.instance("api")
+        web = OwnSidecar(env, "web")
+        web.ports = {"api": free_port()}
+        await web.start()
+        full = AsyncMock(side_effect=OSError(errno.EMFILE, ""))
+        monkeypatch.setattr(connections, "resolver", Mock(connect_protocol=full))
+
+        async def is_named():
+            with contextlib.suppress(aiohttp.ClientError):
+                await web.call("api")
+            fact = "web reports: Opening connections keeps failing: Too many open files."
+            return any(fact in each.fact for each in env.agent.local.problems.all())
+
+        await eventually(is_named)
 
 
 @pytest.mark.usefixtures("_hurried")

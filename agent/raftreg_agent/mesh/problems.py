@@ -53,6 +53,9 @@ class ProxyProblems:
             remedy += "the program send plain HTTP."
             about = tuple(f"service {name}" for name in troubles.not_http.split(", "))
             self._see(service, Problem("sidecar_protocol_wrong", fact, remedy, about=about), now_s)
+        if troubles.work:
+            fact = f"The sidecar of {service} reports: {_sentence(troubles.work)}"
+            self._see(service, Problem("work_failing", fact, "Its log has more."), now_s)
         for problem in installation_problems(f"The sidecar of {service}", troubles.installation):
             self._see(service, problem, now_s)
 

@@ -229,8 +229,7 @@ class Request:
         is_garbled = isinstance(error, aiohttp.ClientResponseError)
         cause = Cause.PROTOCOL if is_garbled else cause_of(error)
         if failure is Failure.CONNECT:
-            is_cut = connect_timeout_s(step) < step.target.connect_timeout_s
-            cause = connect_cause(error, is_cut=is_cut)
+            cause = connect_cause(error, connect_timeout_s(step) / step.target.connect_timeout_s)
         return Outcome(failure=failure, cause=cause, duration_s=self.now_s() - began_s)
 
     async def _send_within_limits(self, step: Send, now_s: float) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from raftreg.dataplane.log import get_logger
+from raftreg.problems.work import note
 
 RESTART_S: Final = 1.0
 
@@ -28,8 +29,9 @@ async def always(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             await work()
-        except Exception:  # noqa: BLE001 - see above
-            _log.exception("fault", part=getattr(work, "__qualname__", ""))
+        except Exception as error:  # noqa: BLE001 - see above
+            _log.exception("fault", part=(part := getattr(work, "__qualname__", "")))
+            note(f"The task {part}", type(error).__name__)
         await asyncio.sleep(RESTART_S)
 
 

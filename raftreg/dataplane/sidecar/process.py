@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from random import Random
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from raftreg.config import join_host_port
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -34,10 +36,12 @@ from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.errors import ConfigurationError
 from raftreg.mesh.advice import advice, missing
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig, Wanted
-from raftreg.mesh.stats.report import Troubles
+from raftreg.mesh.stats.report import TROUBLE_CHARS_MAX, Troubles
 from raftreg.mesh.steps import Refusal
 from raftreg.mesh.target import TargetState
 from raftreg.mesh.types import Reason
+from raftreg.problems import Problem
+from raftreg.problems.work import watch_work
 from raftreg.runtime.clock import Clock, new_id
 
 #: Time for which the start waits for the first configuration and certificate.
@@ -94,6 +98,7 @@ class ProxyProcess(abc.ABC):
             edge=edge,
         )
         self._follower = ConfigFollower(self._agent, self._engine, request, rng, self._configured)
+        self._failing_work: Callable[[], Iterable[Problem]] = tuple
         self._reporter = Reporter(
             self._agent,
             self._telemetry,
@@ -102,7 +107,7 @@ class ProxyProcess(abc.ABC):
             service=settings.service,
             admin=self.admin,
             instance=lambda: self.instance,
-            troubles=self._troubles,
+            troubles=self._all_troubles,
         )
         self._faults = FaultFollower(self._agent, self._engine, clock, lambda: self.instance)
         self._http_proxies: list[HttpProxy] = []
@@ -171,6 +176,7 @@ class ProxyProcess(abc.ABC):
                 inbound calls have ended; the service can still make calls. None: the sidecar waits
                 until the service makes no more calls.
         """
+        self._failing_work = watch_work(self._clock.monotonic)
         async with self._agent, asyncio.TaskGroup() as tasks:
             created: asyncio.Future[asyncio.TaskGroup] = asyncio.get_running_loop().create_future()
             holding = tasks.create_task(_hold_group(created))
@@ -207,6 +213,10 @@ class ProxyProcess(abc.ABC):
     def refresh(self) -> None:
         """Request new certificates."""
         self._identity.refresh()
+
+    def _all_troubles(self) -> Troubles:
+        work = next((each.fact for each in self._failing_work()), "")
+        return replace(self._troubles(), work=work[:TROUBLE_CHARS_MAX])
 
     def _admin_routes(self) -> AdminRoutes:
         return AdminRoutes(self)

@@ -285,8 +285,8 @@ class TcpProxy:
             )
             connection.server = server
         except (OSError, RaftregError, ValueError) as error:
-            is_cut = step.timeout_s < step.target.connect_timeout_s
-            failure, cause = Failure.CONNECT, connect_cause(error, is_cut=is_cut)
+            share = step.timeout_s / step.target.connect_timeout_s
+            failure, cause = Failure.CONNECT, connect_cause(error, share)
             is_late = isinstance(error, TimeoutError)
             why = "connecting took too long" if is_late else self._identity.explain(error)
             address = join_host_port(step.instance.address, step.instance.port)

@@ -48,6 +48,7 @@ class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True)
         not_http: HTTP upstreams that its program calls by another protocol.
         installation: Change of its installation since its start: "replaced", "deleted" or "python".
         clash: Ports of an edge that belong to services on its host.
+        work: The first work that keeps failing in it.
     """
 
     registration: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
@@ -55,6 +56,7 @@ class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True)
     not_http: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     installation: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     clash: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+    work: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
 
     @classmethod
     def of(
