@@ -32,6 +32,7 @@ LASTING_S: Final = 5.0
 ROWS_SHOWN_MAX: Final = 10
 DISK_EVERY_S: Final = 15.0
 _NOT_FOUND: Final = "its services are not found"
+_TAKEN_OUT: Final = "if the servers have a leader, its services are not found"
 _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
 
 
@@ -166,7 +167,7 @@ def _cut_off(
                 f"Run `raftreg status` on a server, and compare its address with `join`{named}.",
                 public=True,
             )
-        fact = f"The lease of {node} is not renewed ({reason}): {_NOT_FOUND}."
+        fact = f"The lease of {node} is not renewed ({reason}): {_TAKEN_OUT}."
         return Problem("lease_not_renewed", fact, _READ_THE_LOG, public=True)
     if not lease.held:
         fact = f"{node} has no lease yet: {_NOT_FOUND}."

@@ -328,7 +328,8 @@ def _unreachable_hint(error: Unreachable, file: ClientFile | None) -> str:
         role = "server" if file.is_of_server else "agent"
         return (
             f"The {role} of this host does not answer. Read its log, and start it; with systemd: "
-            f"`journalctl -u raftreg-{role}`, `sudo systemctl start raftreg-{role}`."
+            f"`journalctl -u raftreg-{role}`, `sudo systemctl start raftreg-{role}`. "
+            "`sudo raftreg doctor` checks its settings and files."
         )
     if file and file.is_of_person:
         return "`raftreg context` lists your clusters. If all servers were replaced, join anew."

@@ -27,8 +27,8 @@ _NAME_BYTES_MAX: Final = 255
 _USUAL: Final = "consul"
 #: Causes for the names that the local catalog does not explain.
 _CAUSES: Final[Mapping[type, str]] = {
-    NodeName: "the host was removed or renamed",
-    QueryName: "the prepared query was deleted, or finds no healthy instance for the DNS token",
+    NodeName: "no host with that name is visible here",
+    QueryName: "that prepared query gives the DNS token no instance",
     ServiceName: "that datacenter has no such healthy instance",
 }
 

@@ -94,8 +94,7 @@ class MissedServices:
         )
         for each in lookups:
             if not names:
-                gone = "it was deregistered or renamed, or this host may no longer read it"
-                yield gone if service in self._gone else ""
+                yield "this host sees no instance of it any more" if service in self._gone else ""
             elif each in self._tagged and each.tag not in tags:
                 yield f"no instance has the tag {each.tag} any more"
             else:

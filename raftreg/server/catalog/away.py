@@ -100,7 +100,7 @@ def _missing(hosts: list[str], is_dormant: bool) -> Iterator[Problem]:
         yield Problem(
             "host_missing",
             f"Host {host} is missing{since}: it has joined and not left, but is not registered.",
-            "Start its agent, and read `raftreg status` there. If it will not return, run "
+            "Run `sudo raftreg doctor` there, and start its agent. If it will not return, run "
             f"`sudo raftreg forget {shlex.quote(host)}` on a server.",
             warning=is_dormant,
             subject=f"host {host}",

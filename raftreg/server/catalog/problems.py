@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 #: A Kubernetes registrar compares every 10 s, and another replica takes over within 30 s.
 COMPARED_S_MAX: Final = 60.0
 #: More silent hosts share one problem.
+_OF_HOST: Final = " It belongs to no instance, so it takes out all instances of that host."
 HOSTS_NAMED_MAX: Final = 5
 #: More failing instances of a service share one problem.
 INSTANCES_NAMED_MAX: Final = 2
@@ -235,10 +236,11 @@ def failing_checks(checks: Iterable[FailingCheck]) -> Found:
 def _of_check(check: FailingCheck) -> Problem:
     service = check.service
     command = f"why {shlex.quote(service)}" if service else f"health --state {check.status}"
+    is_of_host = not service and check.status == Status.CRITICAL.value
     problem = Problem(
         "check_critical",
         str(check) if check.output.endswith("…") else f"{str(check).removesuffix('.')}.",
-        f"`raftreg {command}` tells more.",
+        f"`raftreg {command}` tells more." + (_OF_HOST if is_of_host else ""),
         subject=f"service {service}" if service else f"host {check.host}",
         part=f"{check.host}/{check.instance}",
         reads=(("node", check.host), *([("service", service)] if service else ())),

@@ -45,7 +45,7 @@ _SEEN: Final[Mapping[Cause | None, str]] = {
     Cause.STALLED: "Callers connect, but the TLS handshake does not end at {port}.",
     Cause.PROTOCOL: "Callers send HTTP, and get another protocol from {program}.",
     Cause.RESET: "Connections to {program} are closed without a response.",
-    Cause.TIMEOUT: "They time out at {program}.",
+    Cause.TIMEOUT: "They time out: no response of {program} reaches the callers.",
     Cause.ABANDONED: "Callers give up before {program} responds.",
     Cause.NO_INSTANCE: "Callers find no healthy instance.",
     Cause.BREAKER: "Its circuit breaker is open.",

@@ -155,7 +155,7 @@ async def test_a_timeout_of_5ms_is_a_timeout_in_each_phase(site, phase):
         await site.env.register("api", Instance("api", port), Connect=native)
         await site.web.start()
         fact = await site.failing()
-        assert f"They time out at api on n1 (port {port}). Set: Timeouts.Request 5ms in" in fact
+        assert f"api on n1 (port {port}) reaches the callers. Set: Timeouts.Request 5ms in" in fact
         assert "Timeouts.Request 5ms" in (await site.shell.run("why", "api", "--no-probe")).out
 
 

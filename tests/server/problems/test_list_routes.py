@@ -141,4 +141,4 @@ async def test_http_lookups_count_while_they_miss_what_was_there(api, monkeypatc
     assert not await facts()
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
     assert not await facts("&index=1") + await facts(headers={AGENT_HEADER: "n2"})
-    assert "web by HTTP, and find nothing: it was deregistered" in await facts()
+    assert "web by HTTP, and find nothing: this host sees no" in await facts()
