@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 #: A Kubernetes registrar compares every 10 s, and another replica takes over within 30 s.
 COMPARED_S_MAX: Final = 60.0
 #: More silent hosts share one problem.
-_OF_HOST: Final = " It belongs to no instance, so it takes out all instances of that host."
 HOSTS_NAMED_MAX: Final = 5
 #: More failing instances of a service share one problem.
 INSTANCES_NAMED_MAX: Final = 2
+_OF_HOST: Final = " It belongs to no instance, so it takes out all instances of that host."
 _OUTPUT_CHARS_MAX: Final = 100
 
 
