@@ -10,6 +10,7 @@ import gc
 import json
 import re
 import socket
+import sys
 import tracemalloc
 from collections import Counter
 from contextlib import asynccontextmanager
@@ -403,6 +404,18 @@ async def an_agent(shape, start):
         yield
 
 
+@pytest.fixture(autouse=True)
+def _other_threads_wait():
+    """Let other threads run only while the test blocks, which it never does in a measurement.
+
+    Memory is counted for the whole process, and a thread of xdist moves long lists of tests.
+    """
+    before_s = sys.getswitchinterval()
+    sys.setswitchinterval(60)
+    yield
+    sys.setswitchinterval(before_s)
+
+
 @pytest.fixture
 def start():
     """Yield a function that empties all caches and starts to trace memory."""
@@ -470,9 +483,8 @@ class MallocInfo(ctypes.Structure):
 
 def held_by_malloc(fill):
     """Return the memory that C has allocated for the caches that a call fills, and their count."""
-    mallinfo = getattr(ctypes.CDLL(None), "mallinfo2", None) or unable(
-        "this C library has no mallinfo2"
-    )
+    library = ctypes.PyDLL(None)  # its calls keep the GIL
+    mallinfo = getattr(library, "mallinfo2", None) or unable("this C library has no mallinfo2")
     mallinfo.restype = MallocInfo
 
     def empty():
