@@ -379,7 +379,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     Attributes:
         raft_port: The server opens it on `bind`. Any address but loopback needs a key or
             certificates, or `acl.open`.
-        bootstrap_expect: It has no effect once the cluster exists.
+        bootstrap_expect: In an existing cluster of at least that size, a server without data
+            replaces the only missing member.
         encrypt_key_file: During a key rotation the key in `FILE.next` is accepted, too. SIGHUP
             reloads both files. See docs/operations/security.md#rotating-the-cluster-key.
         ca_file: This PEM file, `cert_file` and `key_file` are the alternative to a shared key.

@@ -174,10 +174,7 @@ def _defines(table: Table) -> bool:
 def _unsupported(role: str, values: Values, tables: Sequence[Table]) -> Iterator[str]:
     """Yield the refusals that concern several settings."""
     if role == "server" and not values.get("bootstrap_expect"):
-        yield (
-            "every server needs -bootstrap-expect=N, with the number of servers; it has no effect "
-            "once the cluster exists"
-        )
+        yield "every server needs -bootstrap-expect=N, with the number of servers"
     if role == "dev" and values.get("join"):
         yield "-dev joins no cluster: write -server -bootstrap-expect=N"
     for table in filter(_defines, tables):

@@ -8,7 +8,8 @@ The feature level is part of the configuration and rises by the same kind of cha
 is too old for the new level therefore cannot join at the same moment.
 """
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from functools import cached_property
 
 import msgspec
@@ -63,6 +64,47 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
                 "remove that server first"
             )
         return Configuration.of([*others, server], self.level)
+
+    def described(self, running: Iterable[Server]) -> Configuration:
+        """Return a configuration with the names and addresses that running members have now.
+
+        Members may exchange their names. A member keeps its former name while another member has
+        or wants the new one.
+        """
+        told = {server.id: server for server in running}
+        names = {known.id: told.get(known.id, known).name for known in self.servers}
+        while len(uses := Counter(names.values())) < len(names):
+            names |= {known.id: known.name for known in self.servers if uses[names[known.id]] > 1}
+        servers = (
+            Server(
+                id=known.id,
+                name=names[known.id],
+                address=told.get(known.id, known).address,
+                voter=known.voter,
+            )
+            for known in self.servers
+        )
+        return Configuration.of(servers, self.level)
+
+    def replaced_by(
+        self, new: Server, expect: int, is_present: Callable[[str], bool]
+    ) -> Server | None:
+        """Return the missing member whose place a new server takes; None if the cluster grows.
+
+        That member has the name of the new server, or else its address. A container may have
+        neither: it replaces the only missing member of a cluster that has its expected size.
+
+        Args:
+            new: A server without data.
+            expect: Number of servers in its settings; 0 if it only joins.
+            is_present: Returns whether the member with an id is connected.
+        """
+        if named := [known for known in self.servers if known.name == new.name]:
+            return None if is_present(named[0].id) else named[0]
+        missing = [known for known in self.servers if not is_present(known.id)]
+        if len(missing) == 1 and 0 < expect <= len(self.servers):
+            return missing[0]
+        return next((known for known in missing if known.address == new.address), None)
 
     def without(self, server_id: str) -> Configuration:
         """Return a configuration without a server.

@@ -2,9 +2,10 @@
 
 The leader adds servers that want to join, first as non-voters, and promotes them once they have
 caught up. A server whose data was lost returns with a new id (ADR 0005), so the leader removes its
-old id first. The leader also raises the feature level once every member supports a higher one,
-and as far as no member holds it (ADR 0021). A level below the oldest one of this version is raised
-before any other change, whoever is absent or holds it (ADR 0069).
+old id first. The leader records new names and addresses of members. It also raises the feature
+level once every member supports a higher one, and as far as no member holds it (ADR 0021).
+A level below the oldest one of this version is raised before any other change, whoever is absent or
+holds it (ADR 0069).
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError, Rejected
 from raftreg.raft.api import Server
 from raftreg.raft.cluster.membership import Configuration
-from raftreg.raft.cluster.state import Cluster
+from raftreg.raft.cluster.state import Cluster, server_of
 from raftreg.raft.network.hello import number
 from raftreg.raft.network.leader_requests import LeaderRequests, RemoteError
 from raftreg.raft.network.transport import PeerTransport
@@ -44,6 +45,9 @@ class _Request(msgspec.Struct, frozen=True, kw_only=True):
     server_id: str = ""
     former: str | None = None
 
+
+#: A server to add or promote, members with new names or addresses, or a feature level to set.
+type _Change = Server | Configuration | int
 
 _requests = MsgpackDecoder[_Request](_Request)
 
@@ -128,32 +132,35 @@ class MembershipChanges:
         else:
             self._log_older_servers()
 
-    def _next_change(self) -> Server | int | None:
-        """Return the server to add, promote or move, or else the feature level to set.
-
-        None if no change is due.
-        """
-        current = self._node.configuration.level
+    def _next_change(self) -> _Change | None:
+        """Return the change that is due; None if there is none."""
+        now = self._node.configuration
         # Writes wait for the oldest level, and a server may need long to catch up.
-        if current >= self._node.oldest_level and (server := self._next_server()) is not None:
-            return server
+        if now.level >= self._node.oldest_level:
+            if (described := self._described(now)) != now:
+                return described
+            if (server := self._next_server()) is not None:
+                return server
         level = self._due_level()
-        return level if level > current else None
+        return level if level > now.level else None
+
+    def _running(self) -> dict[str, Server]:
+        """Return the connected servers, as their hellos describe them, by id."""
+        hellos = sorted(self._cluster.hellos.items())
+        return {peer: server_of(it) for peer, it in hellos if self._transport.connected(peer)}
+
+    def _described(self, now: Configuration) -> Configuration:
+        """Return a configuration with the present names and addresses of its running members."""
+        return now.described([self._node.server, *self._running().values()])
 
     def _next_server(self) -> Server | None:
-        """Return a server that wants to join, can be promoted, or has a new address; else None."""
-        configuration, me = self._node.configuration, self._node.server
-        own = configuration.get(me.id)
-        if own is not None and own.address != me.address:
-            return me  # this leader was restarted with another address
-        for peer, hello in sorted(self._cluster.hellos.items()):
-            if not self._transport.connected(peer):
-                continue
-            known = configuration.get(peer)
+        """Return a server that wants to join or can be promoted; None if there is none."""
+        for peer, server in self._running().items():
+            known, hello = self._node.configuration.get(peer), self._cluster.hellos[peer]
             if known is None and hello.get("joins") and self._cluster.refusal(hello) is None:
-                return _server(hello)
-            if known is not None and (not known.voter or known.address != hello["address"]):
-                return _server(hello)
+                return server
+            if known is not None and not known.voter:
+                return known
         return None
 
     def _due_level(self) -> int:
@@ -213,51 +220,49 @@ class MembershipChanges:
         finally:
             self._changing = False
 
-    async def _make(self, change: Server | int) -> None:
-        """Make one change: admit a server, or raise the feature level."""
+    async def _make(self, change: _Change) -> None:
+        """Make one change. The members may change while the previous one is being committed."""
         if isinstance(change, Server):
-            await self._admit(change)
+            await self._remove_former_self(change)
+            await self._add(change)
+        elif isinstance(change, Configuration):
+            moved = set(change.servers) - set(self._node.configuration.servers)
+            await self._commit(self._described)
+            for server in sorted(moved, key=lambda it: it.name):
+                log.info("server_moved", server=server.name, address=server.address)
         else:
-            # The members may have changed while the previous change was being committed.
             await self._commit(lambda now: now.at_level(self._due_level()))
 
-    def _log_failure(self, change: Server | int, reason: str) -> None:
+    def _log_failure(self, change: _Change, reason: str) -> None:
         """Log the reason of a failure, but not again for each retry."""
         if reason == self._logged_failure:
             return
         self._logged_failure = reason
         if isinstance(change, Server):
             log.warning("server_not_admitted", server=change.name, reason=reason)
+        elif isinstance(change, Configuration):
+            log.warning("server_not_moved", reason=reason)
         else:
             log.warning("feature_level_not_raised", feature_level=change, reason=reason)
 
     # --- steps
 
-    async def _admit(self, server: Server) -> None:
-        """Add or promote a server, or change the address of a voter."""
-        known = self._node.configuration.get(server.id)
-        if known is not None and known.voter:
-            await self._commit(lambda now: now.with_server(server))
-            log.info("server_moved", server=server.name, address=server.address)
-            return
-        await self._remove_old_id(server)
-        await self._add(server)
-
-    async def _remove_old_id(self, server: Server) -> None:
-        """Remove the member that has the name of a new server.
+    async def _remove_former_self(self, server: Server) -> None:
+        """Remove the member whose place a new server takes, if there is one.
 
         Raises:
-            InvalidRequest: That member is connected, so it is another server.
+            InvalidRequest: A connected member has the name of the new server.
         """
-        for known in self._node.configuration.servers:
-            if known.name == server.name and known.id != server.id:
-                if self._transport.connected(known.id):
-                    raise InvalidRequest(
-                        f"a server named {server.name!r} is already connected (at {known.address})"
-                    )
-                log.warning("replacing_server", server=server.name, former_id=known.id)
-                await self._remove(known.id)
-                return
+        now = self._node.configuration
+        if now.get(server.id) is not None:
+            return
+        if (former := self._cluster.replaced_by(server.id)) is not None:
+            log.warning("replacing_server", server=former.name, former_id=former.id, by=server.name)
+            await self._remove(former.id)
+        elif named := [known.address for known in now.servers if known.name == server.name]:
+            raise InvalidRequest(
+                f"a server named {server.name!r} is already connected (at {named[0]})"
+            )
 
     async def _add(self, server: Server) -> None:
         """Add a server as a non-voter, and promote it once it has caught up."""
@@ -464,8 +469,3 @@ def _settle(future: asyncio.Future[None], error: RaftregError | None) -> None:
         future.set_result(None)
     else:
         future.set_exception(error)
-
-
-def _server(hello: dict[str, Any]) -> Server:
-    """Return the server that a hello describes, as a voter."""
-    return Server(id=hello["id"], name=hello["name"], address=hello["address"])

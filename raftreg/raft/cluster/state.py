@@ -13,6 +13,7 @@ import structlog
 
 from raftreg.errors import ConfigurationError, Excluded, NoLeader
 from raftreg.model import Lineage
+from raftreg.raft.api import Server
 from raftreg.raft.cluster.bootstrap import Begin, Candidate, Pin, Wait, next_step
 from raftreg.raft.cluster.clones import REMEDY, ServerClones
 from raftreg.raft.cluster.membership import (
@@ -430,19 +431,21 @@ class Cluster:
             f"{self._waiting_for}; no connection to {addresses}" if addresses else self._waiting_for
         )
 
+    def replaced_by(self, peer: str) -> Server | None:
+        """Return the missing member whose place a peer without data takes; None if there is none."""
+        hello, own_id = self.hellos[peer], self._node.server.id
+        return self._node.configuration.replaced_by(
+            server_of(hello),
+            number(hello, "expect"),
+            lambda member: member == own_id or self._transport.connected(member),
+        )
+
     def _find_replacements(self) -> dict[str, str]:
-        """Return the addresses of new servers with the name of a missing member, by its id."""
-        new = {
-            hello["name"]: hello["address"]
-            for peer, hello in self.hellos.items()
-            if self._transport.connected(peer) and not hello.get("member")
-        }
+        """Return the addresses of new servers that replace a missing member, by its id."""
         return {
-            server.id: new[server.name]
-            for server in self._node.configuration.servers
-            if server.name in new
-            and server.id != self._node.server.id
-            and not self._transport.connected(server.id)
+            former.id: address
+            for peer, address in self._met().items()
+            if self._node.configuration.get(peer) is None and (former := self.replaced_by(peer))
         }
 
     def _rejoin_advice(self) -> str:
@@ -450,6 +453,11 @@ class Cluster:
             "to let this server join again, stop it, move "
             f"{self._settings.data_dir} away, and start it with --join"
         )
+
+
+def server_of(hello: dict[str, Any]) -> Server:
+    """Return the server that a hello with the advertised address describes, as a voter."""
+    return Server(id=hello["id"], name=hello["name"], address=hello["address"])
 
 
 def _candidate(hello: dict[str, Any]) -> Candidate:

@@ -57,7 +57,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         backup: Its scheduled backups; None: they are off, or unknown.
         history_problem: Lasting failure of its history; "" for none.
         copies_at: Addresses of further live processes with its id.
-        replacement_at: Address of a server with its name and without its data; "" for none.
+        replacement_at: Address of a server without data that would replace it; "" for none.
         overload: Its last sign of lasting overload; "" for none.
         sync_s, round_trip_s: Time of its log syncs, and from the leader and back; 0: unknown.
         reached_through: Server that connects it with the leader; "" if the direct path works.
