@@ -63,6 +63,31 @@ async def test_a_host_may_change_its_name_disk_and_address(
     assert await api.addresses(agent, "changeling") == {agent.address}
 
 
+async def test_servers_in_new_containers_leave_no_former_self(
+    new_cluster: NewCluster, api: Api
+) -> None:
+    """All get new names and addresses on their volumes. Then an empty one replaces the last."""
+    cluster = new_cluster(servers=3, agents=0)
+    await api.settled(cluster)
+    first, last = cluster.servers[0], cluster.servers[-1]
+
+    async def only_these_servers() -> bool:
+        peers = (await api.get(first, "/v1/operator/raft/configuration")).json()["Servers"]
+        voters = sorted((it["Node"], it["Address"], it["Voter"]) for it in peers)
+        running = sorted((it.name, it.raft_address, True) for it in cluster.servers)
+        return voters == running and sorted(await _nodes(api, first)) == [it[0] for it in running]
+
+    for created_anew in (cluster.servers, [last]):
+        cluster.kill(created_anew)
+        cluster.readdress(created_anew)
+        for server in created_anew:
+            server.name += "-new"
+        if created_anew == [last]:
+            cluster.wipe(last)
+        await api.settled(cluster)
+        await until("no former name among voters and nodes", only_these_servers)
+
+
 async def _at_address(api: Api, server: Member, agent: Member) -> dict[str, Any] | None:
     row = (await _nodes(api, server)).get(agent.name)
     return row if row is not None and row["Address"] == agent.address else None

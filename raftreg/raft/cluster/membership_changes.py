@@ -11,7 +11,6 @@ holds it (ADR 0069).
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import msgspec
 import structlog

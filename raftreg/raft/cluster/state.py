@@ -432,7 +432,7 @@ class Cluster:
         )
 
     def replaced_by(self, peer: str) -> Server | None:
-        """Return the missing member whose place a peer without data takes; None if there is none."""
+        """Return the missing member whose place a peer without data takes, or None."""
         hello, own_id = self.hellos[peer], self._node.server.id
         return self._node.configuration.replaced_by(
             server_of(hello),
