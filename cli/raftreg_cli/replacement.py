@@ -41,7 +41,7 @@ def replacing(path: Path, mode: int) -> Iterator[tuple[IO[bytes], Path]]:
         OSError: The file can't be written.
     """
     real = replaceable(path)
-    partial = real.with_name(f".{real.name}.{new_id()}.partial")
+    partial = durable.beside(real, f".{real.name}.{new_id()}.partial")
     with durable.replacing(real, mode, partial) as file:
         yield file, partial
 

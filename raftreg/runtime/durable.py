@@ -3,8 +3,11 @@
 import errno
 import fcntl
 import os
+import re
+import shutil
+import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -81,10 +84,50 @@ def replacing(
             yield file
             file.flush()
             sync_data(handle)
-        temporary.replace(path)
-        sync_directory(path.parent)
+        put_in_place(temporary, path)
     finally:
         temporary.unlink(missing_ok=True)
+
+
+def put_in_place(temporary: Path, path: Path) -> None:
+    """Replace a file by a synced one, atomically unless `path` is a mount point.
+
+    No rename can replace a mount point, such as that of `docker run -v FILE:FILE`. Its content is
+    overwritten.
+
+    Raises:
+        OSError: The file can't be replaced.
+    """
+    try:
+        temporary.replace(path)
+    except OSError:
+        if not is_mounted(path):
+            raise
+        with temporary.open("rb") as source, path.open("r+b") as file:
+            shutil.copyfileobj(source, file)
+            file.truncate()
+            sync_data(file.fileno())
+        temporary.unlink()
+    else:
+        sync_directory(path.parent)
+
+
+def is_mounted(path: Path) -> bool:
+    """Return whether a file is a mount point of Linux. `os.path.ismount` misses bind mounts."""
+    escaped = re.sub(rb"[ \t\n\\]", lambda it: b"\\%03o" % it[0][0], bytes(path.resolve()))
+    with suppress(OSError):
+        mounts = Path("/proc/self/mountinfo").read_bytes().split(b"\n")
+        return any(line.split(b" ")[4:5] == [escaped] for line in mounts)
+    return False
+
+
+def beside(path: Path, name: str) -> Path:
+    """Return the path of a temporary file that belongs to `path`.
+
+    It is in the same directory, unless `path` is mounted into a directory that can't be written.
+    """
+    is_locked_in = not os.access(path.parent, os.W_OK) and is_mounted(path)
+    return Path(tempfile.gettempdir() if is_locked_in else path.parent, name)
 
 
 def write_durably(path: Path, data: bytes) -> None:

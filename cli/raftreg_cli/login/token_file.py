@@ -16,7 +16,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.work_reports import note_error
 from raftreg.errors import ConfigurationError, Forbidden, IssuerDown, RaftregError
 from raftreg.problems.work import note
-from raftreg.runtime.durable import replacing
+from raftreg.runtime.durable import beside, replacing
 from raftreg.wording import duration_text
 from raftreg_cli.login.jwt_source import JwtSource
 from raftreg_cli.output import printable
@@ -58,7 +58,7 @@ class TokenKeeper:
         """Replace the file's token, and return the new one. Raises `RaftregError`."""
         jwt = await self._jwt()
         try:
-            with replacing(self.path, temporary=Path(f"{self.path}.tmp")) as file:
+            with replacing(self.path, temporary=beside(self.path, f"{self.path.name}.tmp")) as file:
                 token = await self._patient_login(jwt)
                 self._secrets.append(token["SecretID"])
                 file.write(token["SecretID"].encode())

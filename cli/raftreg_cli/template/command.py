@@ -73,9 +73,10 @@ async def template(
 
     Templates are Jinja2, with these functions: services(), service(NAME, passing=, tag=, near=),
     nodes(), kv(KEY, DEFAULT), kv_tree(PREFIX), env(NAME, DEFAULT). A file is replaced atomically,
-    only if its text differs, and keeps its mode and owner. Then the command runs, without a shell,
-    until it succeeds. While the registry can't be reached, the files do not change. A result that
-    is empty because the token may not read it is never rendered; --once then exits with 3.
+    only if its text differs, and keeps its mode and owner. A file that is mounted by itself is
+    overwritten instead. Then the command runs, without a shell, until it succeeds. While the
+    registry can't be reached, the files do not change. A result that is empty because the token may
+    not read it is never rendered; --once then exits with 3.
 
     \b
     {% for s in service("web") %}

@@ -2,7 +2,7 @@
 
 The new text is written to a temporary file in the same directory and synced. rename(2) then
 replaces the file atomically, and the directory is synced. For a symbolic link, its target is
-replaced.
+replaced. Only a file that is mounted by itself is overwritten instead.
 
 A *mark* file records that the command of a file still has to run. It is created before the file
 changes and removed when the command has succeeded, so that it survives a crash in between.
@@ -14,7 +14,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from raftreg.runtime.durable import sync_directory, sync_file
+from raftreg.runtime.durable import beside, is_mounted, put_in_place, sync_directory, sync_file
 from raftreg_cli.replacement import replaceable
 
 
@@ -45,11 +45,13 @@ def stage(target: Path, text: bytes, mode: int) -> Path:
         OSError: The file can't be written, or its owner can't be set.
     """
     real = replaceable(target)
-    handle, name = tempfile.mkstemp(prefix=f".{real.name}.", suffix=".new", dir=real.parent)
+    folder = beside(real, real.name).parent
+    handle, name = tempfile.mkstemp(prefix=f".{real.name}.", suffix=".new", dir=folder)
     staged = Path(name)
     try:
         with os.fdopen(handle, "wb") as file:
-            _copy_mode_and_owner(file.fileno(), real, mode)
+            if not is_mounted(real):
+                _copy_mode_and_owner(file.fileno(), real, mode)
             file.write(text)
             file.flush()
             sync_file(file.fileno())
@@ -78,9 +80,7 @@ def commit(staged: Path, target: Path) -> None:
     Raises:
         OSError: The rename or the sync of the directory failed.
     """
-    real = target.resolve()
-    staged.replace(real)
-    sync_directory(real.parent)
+    put_in_place(staged, target.resolve())
 
 
 def discard(staged: Path) -> None:
@@ -92,7 +92,7 @@ def discard(staged: Path) -> None:
 def _mark_of(target: Path) -> Path:
     """Return the path of the mark, beside the file that a symbolic link leads to."""
     real = target.resolve()
-    return real.with_name(f".{real.name}.pending")
+    return beside(real, f".{real.name}.pending")
 
 
 def mark(target: Path) -> None:
@@ -101,8 +101,9 @@ def mark(target: Path) -> None:
     Raises:
         OSError: The mark can't be written.
     """
-    _mark_of(target).touch()
-    sync_directory(target.resolve().parent)
+    path = _mark_of(target)
+    path.touch()
+    sync_directory(path.parent)
 
 
 def marked(target: Path) -> bool:
