@@ -24,6 +24,7 @@ from raftreg.schema.filter import Predicate, compile_filter, stored_filter, unqu
 from raftreg.schema.filter_fields import Field, Struct, Text, TextMap, Texts
 from raftreg.server.access.bodies import IDENTITY, has_variable, no_variable
 from raftreg.server.login.configs import Config, JwtConfig
+from raftreg.wording import listed
 
 BIND_TYPES: Final = ("service", "node", "role", "policy", "templated-policy")
 _CLAIM: Final = re.compile(r"\$\{\s*(\w+)\.([^\s{}]+)\s*\}")
@@ -78,7 +79,9 @@ def check_rule(rule: BindingRule, config: Config) -> None:
     try:
         compile_filter(rule.selector, Struct(tuple(groups.items())))
     except InvalidRequest as error:
-        raise _invalid(f"Selector is invalid: {error.message}") from None
+        mapped = [f"{group}.{name}" for group, its in groups.items() for name, _ in its.fields]
+        claims = f"The auth method maps {listed(mapped) if mapped else 'no claim'}"
+        raise _invalid(f"Selector is invalid: {error.message}. {claims}") from None
     if fault := _misread(rule.selector):
         raise _invalid(f"Selector {fault}; compare each claim with a fixed text in quotes")
     example = {

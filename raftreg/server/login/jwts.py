@@ -23,6 +23,8 @@ from raftreg.server.login.configs import ITEMS_MAX, JwtConfig
 JWT_BYTES_MAX: Final = 16 * 1024
 _SHOWN_CHARS_MAX: Final = 180
 _RSA_BITS: Final = range(2048, 8193)
+#: A SPIFFE bundle has its own word. Its keys for "x509-svid" sign no JWT.
+_SIGNING: Final = ("sig", "jwt-svid")
 _FORM: Final = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
 #: The times are compared with the server's clock here. The other two may be of any type.
 _UNCHECKED: Final = {f"verify_{name}": False for name in ("exp", "nbf", "iat", "sub", "jti")}
@@ -88,7 +90,7 @@ def keys_of_set(rows: Iterable[Claims]) -> list[Key]:
     jwt, keys = _pyjwt(), []
     for row in rows:
         with suppress(jwt.PyJWTError, ValueError, TypeError, KeyError, NotImplementedError):
-            if row.get("use", "sig") == "sig" and "d" not in row:
+            if row.get("use", "sig") in _SIGNING and "d" not in row:
                 keys.append(Key(str(row.get("kid") or ""), jwt.PyJWK(row).key))
     return [key for key in keys if _is_usable(key.public)]
 

@@ -84,6 +84,8 @@ async def test_a_rule_that_can_never_bind_is_refused(acl):
     ):
         assert (await acl.ask(f"PUT binding-rule/{rule['ID']}", rule | wrong))[0] == 400, wrong
     assert await acl.get("GET binding-rules?authmethod=ci") == [rule]
+    said = (await acl.ask("PUT binding-rule", RULE | {"Selector": "value.jbo == a"}))[1]
+    assert "value.job" in said.partition("The auth method maps")[2]
 
 
 @pytest.mark.parametrize("selector", ["value.job != value.ref", 'value.job != "${value.ref}"'])

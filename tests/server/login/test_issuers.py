@@ -37,6 +37,14 @@ async def test_a_new_key_works_at_once_and_an_unknown_one_is_fetched_once(rule, 
     assert platform.requests == 3
 
 
+async def test_a_spiffe_bundle_gives_its_keys_for_jwts_only(platform, acl):
+    keys = [issuer().jwk | {"use": "jwt-svid"}, issuer("next").jwk | {"use": "x509-svid"}]
+    platform.pages["/keys"] = {"keys": keys, "spiffe_sequence": 1, "spiffe_refresh_hint": 300}
+    await set_up(acl, JWKSURL=f"{platform.url}/keys")
+    assert (await log_in(acl))[0] == 200
+    assert (await log_in(acl, signed("next")))[0] == 403
+
+
 async def test_a_key_is_replaced_under_its_id_and_wrong_signatures_fetch_once(rule, platform, acl):
     kid = {"kid": issuer().jwk["kid"]}
     platform.pages["/keys"] = {"keys": [issuer("next").jwk | kid]}
