@@ -186,7 +186,7 @@ def spelled(table: ConfigTable, source: str, destination: str, peer: str = "") -
     A pair of services has one intention for each peer, whatever the letter case of their names.
     """
     known = table.spelling(SERVICE_INTENTIONS, destination)
-    found = _built(table, table.sources.named(source), (known,))
+    found = _sorted(_built(table, table.sources.named(source), (known,)))
     return next((each.source for each in found if each.peer == peer), source), known
 
 

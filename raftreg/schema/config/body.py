@@ -5,7 +5,7 @@ The names of fields may be in any letter case (see `raftreg.schema.bodies`); the
 `Config` and similar fields stay unchanged.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from raftreg.core.config.entries import (
     KINDS,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
+    SERVICE_INTENTIONS,
     SERVICE_RESOLVER,
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
@@ -65,6 +66,8 @@ def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigE
             _normalize(found, body)
         if is_new:
             refuse_restrictions(found, {**body, "Name": name})
+        if is_new and found == SERVICE_INTENTIONS:
+            _refuse_second_spelling(body.get("Sources", ()))
     except InvalidRequest as error:
         raise InvalidRequest(f"{found} {quoted(name)}: {error.message}") from error
     if body.pop("Kind") != found:
@@ -75,6 +78,17 @@ def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigE
     if size > ENTRY_BYTES_MAX:
         raise TooLarge(f"{found} {name!r} has {size} bytes, more than {ENTRY_BYTES_MAX}")
     return entry
+
+
+def _refuse_second_spelling(sources: Iterable[Mapping[str, Any]]) -> None:
+    """Refuse two sources that differ only in letter case: one of them would never decide."""
+    first: dict[tuple[str, str], str] = {}
+    for at, source in enumerate(sources):
+        name = source.get("Name", "")
+        if first.setdefault((name.lower(), source.get("Peer", "").lower()), name) != name:
+            raise InvalidRequest(
+                f"Sources[{at}] defines {quoted(name)} more than once: letter case does not matter"
+            )
 
 
 def known_kind(kind: str) -> str:

@@ -99,6 +99,13 @@ async def test_letter_case_of_names_opens_no_way_around(api: Running) -> None:
     assert await api.json("GET", PATH) == []
 
 
+async def test_an_entry_has_one_source_for_a_name_in_any_letter_case(api: Running) -> None:
+    sources = [{"Name": "Web", "Action": "deny"}, {"Name": "web", "Action": "allow"}]
+    entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources}
+    status, text, _ = await api.ask("PUT", "/v1/config", json=entry)
+    assert (status, "more than once" in text) == (400, True)
+
+
 async def test_unknown_and_malformed_ids(api: Running) -> None:
     """An unknown id gives 404, a text that is no UUID gives 400."""
     nobody = "11111111-2222-3333-4444-555555555555"
