@@ -109,6 +109,11 @@ async def statuses(port: int, data: bytes) -> list[int]:
         return list(map(int, re.findall(rb"HTTP/1.1 (\d+)", await reader.read())))
 
 
+async def test_metrics_have_the_version_that_every_scraper_reads() -> None:
+    async with opened(Told()) as port, sent(port, head("GET /metrics") + LAST) as reader:
+        assert b"text/plain; version=0.0.4; charset=utf-8\r\n" in await reader.read()
+
+
 EXCHANGES = {
     "HTTP/1.0": (b"GET /ready HTTP/1.0\r\n\r\n", [200]),
     "pipelined": (head("HEAD /") + head("GET /none") + LAST, [200, 404, 200]),

@@ -7,7 +7,7 @@ from typing import Final, TypedDict
 
 import msgspec
 from aiohttp import web
-from prometheus_client import CONTENT_TYPE_LATEST
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.changes import fold
@@ -43,7 +43,7 @@ from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy
 
-_TEXT: Final = {"Content-Type": CONTENT_TYPE_LATEST}
+_TEXT: Final = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
 
 
 class ProxyJson(TypedDict):

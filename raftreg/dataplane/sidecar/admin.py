@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import h11
 import msgspec
-from prometheus_client import CONTENT_TYPE_LATEST
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 
 from raftreg.dataplane.sidecar.admin_server import Response
 from raftreg.http.connection_kind import ConnectionKind
@@ -114,7 +114,7 @@ class AdminRoutes:
     async def _route(self, path: str) -> Response:
         match path:
             case "/metrics":
-                return Response(200, await self._source.metrics(), CONTENT_TYPE_LATEST)
+                return Response(200, await self._source.metrics(), CONTENT_TYPE_PLAIN_0_0_4)
             case "/ready":
                 return _verdict(self._source.not_ready(), "ready")
             case "/started":

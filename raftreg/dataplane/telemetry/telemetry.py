@@ -78,7 +78,7 @@ class Telemetry(Collector):
     # -- Prometheus ------------------------------------------------------------------------------
 
     async def page(self) -> bytes:
-        """Return all metrics in Prometheus's text format (`CONTENT_TYPE_LATEST`).
+        """Return all metrics in Prometheus's text format (`CONTENT_TYPE_PLAIN_0_0_4`).
 
         The event loop runs between parts of the page, as many series take many milliseconds.
         """

@@ -16,7 +16,7 @@ from typing import Literal, TypedDict
 
 from aiohttp import web
 from prometheus_client import (
-    CONTENT_TYPE_LATEST,
+    CONTENT_TYPE_PLAIN_0_0_4,
     CollectorRegistry,
     ProcessCollector,
     generate_latest,
@@ -41,7 +41,7 @@ from raftreg.runtime import stderr
 from raftreg.runtime.clock import Clock
 from raftreg.schema.json import dumps
 
-_TEXT = CONTENT_TYPE_LATEST.encode()
+_TEXT = CONTENT_TYPE_PLAIN_0_0_4.encode()
 #: Pause between the summaries of a stream: Consul's interval.
 STREAM_INTERVAL_S = 10.0
 

@@ -352,7 +352,7 @@ async def test_metrics_are_prometheus_text(agent: Agent) -> None:
     await agent.put("/v1/agent/service/register", WEB)
     answer = await agent.ask("GET", "/v1/agent/metrics?format=prometheus")
     text = answer.text
-    assert answer.content_type == "text/plain"
+    assert answer.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
     assert 'raftreg_agent_checks{status="critical"} 2.0' in text
     assert "raftreg_agent_view_age_seconds" in text
     assert 'route="/v1/agent/service/register"' in text
