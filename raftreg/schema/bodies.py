@@ -44,7 +44,8 @@ class Rules(enum.Enum):
     FILE = enum.auto()
     #: Consul's weak decoding of configuration entries. It has the shapes of HCL, and strings,
     #: numbers and booleans stand for each other. Every unknown field is refused. An empty string,
-    #: list or object is not set; below a field marked `EXACT` only an empty string is not.
+    #: list or object is not set; below a field marked `EXACT` only an empty string is not. A word
+    #: from a fixed set matches in any letter case, and gets its declared spelling.
     WEAK = enum.auto()
 
 
@@ -193,7 +194,7 @@ def _scalar_shape(info: types.Type, *, is_weak: bool) -> _Shape:
         case types.StrType():
             return _Shape(_as_text if is_weak else None, frozenset({str}))
         case types.LiteralType(values=words):
-            return _Shape(partial(_choice, words), frozenset({str} if "" in words else ()))
+            return _Shape(partial(_choice, words, is_weak), frozenset({str} if "" in words else ()))
         case types.IntType():
             return _Shape(_integer, _NUMBERS)
         case types.FloatType():
@@ -381,8 +382,11 @@ def _as_text(value: Any, _: str) -> Any:
     return str(int(value) if value.is_integer() else value)
 
 
-def _choice(words: tuple[Any, ...], value: Any, where: str) -> Any:
+def _choice(words: tuple[Any, ...], any_case: bool, value: Any, where: str) -> Any:
     if type(value) is str and value not in words:
+        for word in words if any_case else ():
+            if str(word).lower() == value.lower():
+                return word
         known = ", ".join(str(word) for word in words if word != "")
         raise _refusal(f"{where} must be one of {known}, got {quoted(value[:64])}")
     return value

@@ -25,3 +25,22 @@ def test_the_status_of_a_route_is_left_out(kind: str) -> None:
 def test_other_kinds_have_no_status() -> None:
     with pytest.raises(InvalidRequest, match="Status"):
         config_entry({"Kind": "service-defaults", "Name": "web", "Status": STATUS})
+
+
+@pytest.mark.parametrize("spell", [str.upper, str.lower, str.title])
+def test_words_from_a_fixed_set_match_in_any_letter_case(spell) -> None:
+    def entries(word):
+        listener = {"Port": 80, "Protocol": word("http")}
+        upstreams = {"Defaults": {"Protocol": word("grpc"), "MeshGateway": {"Mode": word("local")}}}
+        own = {"Retry": {"Conditions": [word("5xx")]}}
+        return {
+            "ingress-gateway": {"Listeners": [listener], "TLS": {"TLSMinVersion": word("TLSv1_2")}},
+            "api-gateway": {"Listeners": [listener]},
+            "service-defaults": {"UpstreamConfig": upstreams, "Raftreg": own},
+            "service-router": {"Routes": [{"Destination": {"RetryOn": [word("reset")]}}]},
+            "service-resolver": {"LoadBalancer": {"Policy": word("ring_hash")}},
+            "service-intentions": {"Sources": [{"Name": "Web", "Action": word("deny")}]},
+        }
+
+    for kind, body in entries(spell).items():
+        assert config_entry({"Kind": kind, "Name": "a", **body}).body == entries(str)[kind]

@@ -25,6 +25,10 @@ def _upper_case(value: object) -> object:
     return value.upper() if isinstance(value, str) else value
 
 
+def _lower_case(value: object) -> object:
+    return value.lower() if isinstance(value, str) else value
+
+
 Duration = Annotated[
     str,
     Limits(
@@ -44,11 +48,10 @@ HttpStatus = Annotated[int, Limits(ge=100, le=599)]
 Percent = Annotated[float, Limits(ge=0, le=100)]
 #: A regular expression in the syntax of RE2.
 Pattern = Annotated[str, Limits(extra={PREPARE: _checked_pattern})]
+#: A word from a set that the rules of the entry check, such as a protocol.
+Word = Annotated[str, Limits(extra={PREPARE: _lower_case})]
 AnyMethod = Annotated[str, Limits(extra={PREPARE: _upper_case})]
-Method = Annotated[
-    Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"],
-    Limits(extra={PREPARE: _upper_case}),
-]
+Method = Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"]
 
 
 class Entry(TypedDict, total=False):

@@ -17,6 +17,7 @@ from raftreg.core.config.entries.common import (
     ResourceReference,
     TLSVersions,
     UpstreamLimits,
+    Word,
 )
 
 
@@ -57,7 +58,7 @@ class IngressListener(TypedDict, total=False):
     """A port of an ingress gateway."""
 
     Port: Port
-    Protocol: str
+    Protocol: Word
     TLS: IngressTLS
     Services: Annotated[list[IngressService], Limits(max_length=4096)]
 
@@ -120,7 +121,7 @@ class APIGatewayListener(TypedDict, total=False):
     Name: str
     Hostname: str
     Port: Port
-    Protocol: str
+    Protocol: Word
     TLS: APIGatewayTLS
     MaxRequestHeadersKB: Count
     Override: APIGatewayPolicy
@@ -176,7 +177,7 @@ class RetryFilter(TypedDict, total=False):
     """Conditions and limit of retries."""
 
     NumRetries: Count
-    RetryOn: list[str]
+    RetryOn: list[Word]
     RetryOnStatusCodes: list[Count]
     RetryOnConnectFailure: bool
 

@@ -25,6 +25,7 @@ from raftreg.core.config.entries.common import (
     QueryMatch,
     TransparentProxy,
     UpstreamLimits,
+    Word,
 )
 from raftreg.core.config.entries.resilience import Resilience, ServiceResilience
 
@@ -43,7 +44,7 @@ class UpstreamConfig(TypedDict, total=False):
     Peer: str
     EnvoyListenerJSON: str
     EnvoyClusterJSON: str
-    Protocol: str
+    Protocol: Word
     ConnectTimeoutMs: Count
     Limits: UpstreamLimits
     PassiveHealthCheck: PassiveHealthCheck
@@ -83,7 +84,7 @@ class ServiceDefaults(Entry, total=False):
     """Defaults of a service: protocol, upstreams and proxy settings."""
 
     Kind: Required[Literal["service-defaults"]]
-    Protocol: str
+    Protocol: Word
     Mode: Literal["", "direct", "transparent"]
     TransparentProxy: TransparentProxy
     MutualTLSMode: Literal["", "strict", "permissive"]
@@ -183,7 +184,7 @@ class RouteDestination(TypedDict, total=False):
     IdleTimeout: Duration
     NumRetries: Count
     RetryOnConnectFailure: bool
-    RetryOn: list[str]
+    RetryOn: list[Word]
     RetryOnStatusCodes: list[HttpStatus]
     RequestHeaders: HeaderModifiers
     ResponseHeaders: HeaderModifiers
