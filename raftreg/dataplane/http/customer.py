@@ -20,7 +20,7 @@ _WITH_PORT: Final = re.compile(r"\[([^\]]*)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 #: Programs may read `_` and `.` in a name as `-`.
 _UNBELIEVED: Final = (
     rb"x-(?:raftreg-[\w.\x2d]*+|envoy-[\w.\x2d]*+|forwarded-for|(?:real|client|cluster-client)-ip)"
-    rb"|grpc-timeout|forwarded|(?:true-)?client-ip"
+    rb"|grpc-timeout|forwarded|(?:true-)?client-ip|(?!x\x2dforwarded\x2d)x-forwarded-[\w.\x2d]*+"
 ).replace(b"-", rb"[-_.]")
 #: Matches only valid lines. Others stay, so that the parser refuses the request. The test of the
 #: first letter saves time.

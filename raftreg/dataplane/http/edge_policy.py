@@ -111,6 +111,7 @@ class EdgeConnection(DownstreamConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection, and parse its requests as those of customers."""
         super().connection_made(transport)
+        self._idle_s = self._proxy.limits.edge_idle_s
         front = cast(EdgePolicy, self.policy).front
         self._parse_fields = _CustomerFields(self._proxy.request_fields, front, self.address)
 
@@ -147,8 +148,9 @@ class EdgeRelay(RequestRelay):
         super()._write_local(status, reason, detail, without_mesh_lines(head), body)
 
     def interim_received(self, head: ResponseHead) -> None:
-        """Forward an interim response without the fields of the mesh."""
-        super().interim_received(public_head(head, with_fields=False))
+        """Forward only "100 Continue": nginx 1.22 takes early hints for the final response."""
+        if head.status == 100:
+            super().interim_received(public_head(head, with_fields=False))
 
     def _switch(self, step: Done, head: ResponseHead, content: bytes) -> None:
         super()._switch(step, public_head(head, with_fields=True), content)

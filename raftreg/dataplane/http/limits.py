@@ -15,6 +15,8 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
             nothing is closed after the same time.
         stall_s: Longest pause while a request body arrives.
         idle_s: A client connection without a request is closed after this time.
+        edge_idle_s: The same at an edge. A request can meet a closing connection unless the front
+            proxy closes first, and Google's load balancers always wait for 600 s.
         linger_s: Longest pause of a client that still sends after its last response.
         connections_max: Client connections on all listeners together, without tunnels. A further
             one replaces the longest idle ones; if none is idle, it gets a 503.
@@ -30,6 +32,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     head_s: float = 10.0
     stall_s: float = 30.0
     idle_s: float = 75.0
+    edge_idle_s: float = 620.0
     linger_s: float = 2.0
     connections_max: int = 10_000
     pool_idle_max: int = 256

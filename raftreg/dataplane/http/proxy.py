@@ -71,7 +71,7 @@ class HttpProxy:
         self.request_lines: Memo[bytes, RequestLine] = SampledMemo(
             Cache("routes", 2 * MIB),
             read_line,
-            lambda line, _: 500 + 5 * len(line) + 100 * line.count(b"&"),
+            lambda line, read: 500 + len(line) + 4 * len(read.encoded) + 100 * line.count(b"&"),
         )
         self.request_fields = head_memo(
             lambda block: read_request_fields(block, fields_max), sampled=True

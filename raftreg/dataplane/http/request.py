@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 import msgspec
 
@@ -11,7 +11,8 @@ from raftreg.dataplane.http.errors import ProtocolError, UnknownVersion
 from raftreg.dataplane.http.fields import CODEC, shown
 
 PARAMETERS_MAX: Final = 1000
-_LINE: Final = re.compile(rb"([A-Z][A-Z-]{0,31}) ([!-\"$-~]+) HTTP/(\d)\.(\d)")
+_LINE: Final = re.compile(rb"([A-Z][A-Z-]{0,31}) ([!-\"$-~\x80-\xff]+) HTTP/(\d)\.(\d)")
+_ASCII: Final = bytes(range(128))
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})|%00")
 _ABSOLUTE: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?]*)(.*)", re.DOTALL)
 _AUTHORITY: Final = re.compile(
@@ -25,7 +26,8 @@ class RequestLine(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         method: HTTP method as it was sent; always upper case.
-        target: Path and query as they were sent; "*", or the authority of a CONNECT request.
+        target: Path and query as they were sent, but with bytes beyond ASCII percent-encoded; "*",
+            or the authority of a CONNECT request.
         path: Decoded path without the query; "/" for "*" and CONNECT.
         query: First value of each query parameter.
         authority: Host and port of a target in absolute form or of CONNECT; "" for others.
@@ -91,7 +93,7 @@ def read_line(line: bytes) -> RequestLine:
         raise ProtocolError(f"invalid request line: {shown(line)}")
     if found[3] != b"1" or found[4] not in (b"0", b"1"):
         raise UnknownVersion("only HTTP/1.1 and HTTP/1.0 are supported")
-    method, target = found[1].decode("ascii"), found[2].decode("ascii")
+    method, target = found[1].decode("ascii"), found[2].decode("latin-1")
     authority = ""
     if method == "CONNECT":
         authority = _authority(target)
@@ -99,6 +101,8 @@ def read_line(line: bytes) -> RequestLine:
         authority, target = _split_absolute(target)
     if target == "*" and method != "OPTIONS":
         raise ProtocolError("the target * is valid for OPTIONS only")
+    if not target.isascii():  # curl sends UTF-8 as it was typed, which many servers refuse
+        target = quote(target, _ASCII, "latin-1")
     path, mark, query = target.partition("?")
     return RequestLine(
         method=method,

@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 
 from raftreg.dataplane.http.edge_policy import Front
-from raftreg.mesh.edge import READY_PATH
+from raftreg.dataplane.http.limits import Limits
+from raftreg.mesh.edge import EDGE_PORT, READY_PATH
 from tests.dataplane.http.edge_rig import edge, get
 from tests.dataplane.http.pair import route
-from tests.dataplane.http.rig import Peer, echo, field, status_of
+from tests.dataplane.http.rig import Peer, echo, field, rig, status_of
 
 FRONT = Front((ip_network("10.0.0.0/8"), ip_network("fd00::/8")), str)
 
@@ -108,6 +109,8 @@ async def test_claims_of_a_customer_are_removed() -> None:
         "X-Cluster-Client-IP: 192.0.2.1",
         "X_Forwarded_For: 192.0.2.1",
         "X.Forwarded.For: 192.0.2.1",
+        "X-Forwarded.Proto: ftp",
+        "X_Forwarded_Port: 1",
         "X-Forwarded-For: 192.0.2.1",
     )
     real = ("X-Forwarded-Proto: https", "X-Forwarded-For: 203.0.113.7, 10.0.0.2")
@@ -170,7 +173,7 @@ async def test_responses_have_no_field_of_the_mesh(entries: Any, status: int) ->
     async def talks(peer: Peer) -> None:
         await peer.head()
         inner = b"X-Envoy-Upstream-Service-Time: 1\r\nX-Raftreg-Detail: db\r\nVia: 1.1 own\r\n"
-        peer.send(b"HTTP/1.1 103 Early Hints\r\n%b\r\n" % inner)
+        peer.send(b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 100 Continue\r\n%b\r\n" % inner)
         peer.send(
             b"HTTP/1.1 %d X\r\n%bUpgrade: ws\r\nContent-Length: 4\r\n\r\npage" % (status, inner)
         )
@@ -180,8 +183,21 @@ async def test_responses_have_no_field_of_the_mesh(entries: Any, status: int) ->
         caller = await front.caller()
         caller.send(get("/", "Connection: upgrade", "Upgrade: ws"))
         heads = [await caller.head(), await caller.head()]
-        assert (status_of(heads[1]), await caller.take(4)) == (status, b"page")
+        assert (*map(status_of, heads), await caller.take(4)) == (100, status, b"page")
         for head in heads:
             assert b"raftreg" not in head.lower()
             assert b"envoy" not in head.lower()
             assert field(head, "via") == "1.1 own"
+
+
+async def test_an_idle_connection_outlasts_that_of_a_load_balancer() -> None:
+    assert Limits().edge_idle_s > 600  # Google's fixed time
+    async with rig(echo, limits=Limits(idle_s=0.05)) as proxy:
+        front = await proxy.caller(proxy.listen(proxy.proxy.edge(EDGE_PORT, FRONT)))
+        ordinary = await proxy.caller()
+        for caller in (front, ordinary):
+            caller.send(get(READY_PATH))
+            await caller.answer()
+        assert await ordinary.rest() == b""
+        front.send(get(READY_PATH))
+        assert status_of((await front.answer())[0]) == 200

@@ -16,6 +16,13 @@ async def test_requests_of_one_connection() -> None:
             assert field(body, "x-raftreg-deadline") is not None
 
 
+async def test_bytes_beyond_ascii_in_a_target_are_percent_encoded() -> None:
+    async with rig(echo) as proxy:
+        for start in (b"", b"http://api"):
+            request = b"GET %b/\xc3\xbc%%2f|?q=\xff%%+ HTTP/1.1\r\nHost: api\r\n\r\n" % start
+            assert (await proxy.ask(request))[1].startswith(b"GET /%C3%BC%2f|?q=%FF%+ HTTP/1.1\r\n")
+
+
 async def test_by_name() -> None:
     """The outbound proxy finds the upstream by the authority, however that is written."""
     async with rig(echo) as proxy:

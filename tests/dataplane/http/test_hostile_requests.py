@@ -53,7 +53,7 @@ BAD = {
     "a tab": b"GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n",
     "a fragment": b"GET /a#b HTTP/1.1\r\nHost: a\r\n\r\n",
     "a target without slash": b"GET a HTTP/1.1\r\nHost: a\r\n\r\n",
-    "a target beyond ASCII": "GET /ä HTTP/1.1\r\nHost: a\r\n\r\n".encode(),
+    "a host beyond ASCII": "GET http://ä/ HTTP/1.1\r\nHost: a\r\n\r\n".encode(),
     "a bad escape": b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n",
     "an escaped NUL": b"GET /a%00b HTTP/1.1\r\nHost: a\r\n\r\n",
     "another scheme": b"GET https://a/ HTTP/1.1\r\nHost: a\r\n\r\n",
