@@ -110,6 +110,7 @@ from_conda() {
 
 from_conda mysql mysqld mysql-server=9
 from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
+from_conda fronts nginx nginx=1.31 caddy=2.11
 from_conda nomad nomad nomad=1.11
 from_conda clients terraform terraform=1.15 terraform-provider-consul=2.23 vault=2.0 traefik=3.7 prometheus=2.34
 

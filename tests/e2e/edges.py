@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import os
 import socket
 import ssl
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import aiohttp
 from aiohttp import web
@@ -51,9 +53,8 @@ class Site:
         self.host = host
         self.directory = directory
         self.parts = parts
-        self.port, self.admin_port, self.http_port, self.https_port = (
-            free_port() for _ in range(4)
-        )
+        self.port, self.admin_port = free_port(), free_port()
+        self.http_port = self.https_port = 0  # of the front proxy that was started last
         self.uploading = asyncio.Event()
         self.posts = 0
         self.edge = self._member("edge")
@@ -64,9 +65,9 @@ class Site:
         self.parts.callback(made.kill)
         return made
 
-    async def add(self, name: str) -> None:
+    async def add(self, name: str, service: str = "web") -> None:
         """List a host."""
-        await run(self.operator, "edge", "add", name, "web", "--port", str(self.port))
+        await run(self.operator, "edge", "add", name, service, "--port", str(self.port))
 
     async def start(self) -> None:
         """Start service, sidecar and edge, and wait until the edge serves."""
@@ -76,14 +77,18 @@ class Site:
         await runner.setup()
         self.parts.push_async_callback(runner.cleanup)
         await web.TCPSite(runner, "127.0.0.1", port).start()
-        await self.add(SHOP)
-        own = ("--admin-port", str(free_port()), "--port", str(free_port()), "--proxy-port", "-1")
-        self._member("web").start(
-            raftreg("proxy", "--service", "web", "--local-port", str(port), *own)
-        )
         self.start_edge()
+        await self.publish(SHOP, "web", port)
+
+    async def publish(self, name: str, service: str, port: int) -> None:
+        """List a host, start a sidecar for the service at a port, and wait until it responds."""
+        await self.add(name, service)
+        own = ("--admin-port", str(free_port()), "--port", str(free_port()), "--proxy-port", "-1")
+        self._member(service).start(
+            raftreg("proxy", "--service", service, "--local-port", str(port), *own)
+        )
         plain = await self.parts.enter_async_context(aiohttp.ClientSession())
-        await until("the edge serves", lambda: works(plain, f"http://127.0.0.1:{self.port}", SHOP))
+        await until("the edge serves", lambda: works(plain, f"http://127.0.0.1:{self.port}", name))
 
     def start_edge(self) -> None:
         """Start the process of the edge."""
@@ -116,6 +121,7 @@ class Site:
         return f"https://{name}:{self.https_port}{path}"
 
     async def _printed(self, kind: str, *options: str) -> str:
+        self.http_port, self.https_port = free_port(), free_port()
         ports = ("--http-port", str(self.http_port), "--https-port", str(self.https_port))
         return await run(
             self.host, "edge", "print", kind, "--port", str(self.port), *ports, *options
@@ -144,27 +150,29 @@ class Site:
         await until("the shop is online", lambda: works(made, self.url()))
         return made
 
-    async def nginx(self) -> aiohttp.ClientSession:
-        """Start nginx with the printed file; return a customer."""
-        program, (cert, key) = find("nginx"), self._certificate()
-        text = await self._printed("nginx", "--cert-file", cert, "--key-file", key)
+    async def nginx(self, folder: Path | None = None) -> aiohttp.ClientSession:
+        """Start nginx, from a folder or the usual one, with the printed file; return a customer."""
+        program, (cert, key) = find("nginx", folder), self._certificate()
+        with patch.dict(os.environ, PATH=f"{folder or '/bin'}:/usr/bin"):  # a user has no sbin
+            text = await self._printed("nginx", "--cert-file", cert, "--key-file", key)
         lines = (each for each in text.splitlines() if "[::]" not in each)
         text = "\n".join(lines).replace("listen ", "listen 127.0.0.1:")
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        paths = "".join(f"{kind}_temp_path {kind}; " for kind in kinds)
-        file = self.directory / "nginx.conf"
+        paths = "".join(f"{kind}_temp_path {self.directory}/{kind}; " for kind in kinds)
+        file, user = self.directory / "nginx.conf", "" if os.geteuid() else "user root;"
         file.write_text(
-            "daemon off; master_process off; pid pid; error_log stderr; events {}\n"
-            f"http {{ access_log off; {paths}\n{text}\n}}"
+            f"daemon off; master_process off; pid {self.directory}/pid; error_log stderr warn;\n"
+            f"{user} events {{}} http {{ access_log off; {paths}\n{text}\n}}"
         )
-        self._member("nginx").start(
-            [program, "-e", "stderr", "-p", str(self.directory), "-c", str(file)]
-        )
+        command = [program, "-e", "stderr", "-c", str(file)]
+        checked = await asyncio.to_thread(subprocess.run, [*command, "-t"], capture_output=True)
+        assert (checked.returncode, b"[warn]" in checked.stderr) == (0, False), checked.stderr
+        self._member("nginx").start(command)
         return await self._customer(Path(cert).read_text())  # noqa: ASYNC240
 
-    async def caddy(self) -> aiohttp.ClientSession:
+    async def caddy(self, folder: Path | None = None) -> aiohttp.ClientSession:
         """Start pebble as the CA, and Caddy with the printed file; return a customer."""
-        program, (cert, key) = find("caddy"), self._certificate()
+        program, (cert, key) = find("caddy", folder), self._certificate()
         acme, roots = await self._pebble(cert, key)
         options = ("--admin-port", str(self.admin_port), "--acme-url", acme, "--acme-ca", cert)
         file = self.directory / "Caddyfile"
@@ -175,7 +183,8 @@ class Site:
         for policy in adapted["apps"]["tls"]["automation"]["policies"]:
             assert [each.get("ca") for each in policy["issuers"]] == [acme]  # no public CA
         caddy = self._member("caddy")
-        caddy.variables = dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(caddy.directory))
+        storage = str(caddy.directory / str(self.https_port))  # each start has another CA
+        caddy.variables = dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), storage)
         caddy.start([program, "run", "--config", str(file)])
         return await self._customer(roots)
 

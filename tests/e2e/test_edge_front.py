@@ -7,11 +7,19 @@ import re
 import aiohttp
 import pytest
 
+from tests.e2e.edge_table import CASES, MIRROR, Table
 from tests.e2e.edges import CUSTOMER, SHOP, online, works
 from tests.e2e.test_joining import run, set_up
+from tests.support.tools import FRONTS
 from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.full
+
+#: Cases that a front proxy changes whatever its file says, with their status. The guide lists them.
+FORCED = {
+    "caddy": {"unescaped signs in a path": 200, "OPTIONS *": 200, "response without a type": 200},
+    "nginx": {"above the root": 400, "TRACE": 405, "OPTIONS *": 400},
+}
 
 
 @pytest.fixture
@@ -24,8 +32,22 @@ async def site(new_cluster, tmp_path):
 
 
 @pytest.mark.parametrize("front", ["caddy", "nginx"])
-async def test_addresses_streams_and_uploads_pass_the_front_proxy(site, front):
-    customer = await getattr(site, front)()
+async def test_whatever_passes_the_edge_passes_the_front_proxy(site, front):
+    table = await Table.start(site)
+    direct = await table.outcomes(f"http://{MIRROR}:{site.port}", "--http1.1")
+    assert {name: each.status for name, each in direct.items()} == {
+        name: case.status for name, case in CASES.items()
+    }
+    for folder in (None, FRONTS):
+        customer = await getattr(site, front)(folder)
+        await check_addresses_and_streams(site, customer)
+        for protocol in ("--http1.1", "--http2"):
+            found = await table.outcomes(site.url("", MIRROR), protocol)
+            differences = {name: it.status for name, it in found.items() if it != direct[name]}
+            assert differences == FORCED[front], (folder, protocol)
+
+
+async def check_addresses_and_streams(site, customer):
     forged = {"X-Forwarded-For": "203.0.113.9", "X-Forwarded-Proto": "ftp"}
     async with customer.get(site.url(), headers=forged) as response:
         seen = await response.json()
@@ -35,6 +57,8 @@ async def test_addresses_streams_and_uploads_pass_the_front_proxy(site, front):
     plain = f"http://{SHOP}:{site.http_port}/a?b=c"
     async with customer.get(plain, allow_redirects=False) as response:
         assert (response.status, response.headers["Location"]) == (308, site.url("/a?b=c"))
+    async with customer.get(plain, allow_redirects=False, cookies={"a": "b" * 60_000}) as response:
+        assert response.status == 308
     admin = {"Host": f"127.0.0.1:{site.admin_port}"}
     async with customer.get(site.url("/config"), headers=admin) as response:
         assert response.status == 404
@@ -47,6 +71,7 @@ async def test_addresses_streams_and_uploads_pass_the_front_proxy(site, front):
             assert await response.content.readline() == b"data: first\n"
 
     async def parts():
+        site.uploading.clear()
         yield bytes(2**20)
         await site.uploading.wait()  # no proxy may wait for the whole body
         yield bytes(20 * 2**20)

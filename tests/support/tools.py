@@ -17,6 +17,8 @@ NOMAD = Path("/usr/local/lib/raftreg-nomad/bin")
 MYSQL = Path("/usr/local/lib/raftreg-mysql/bin")
 #: Terraform with its provider, Vault, Traefik, and a Prometheus with discovery by Consul.
 CLIENTS = Path("/usr/local/lib/raftreg-clients/bin")
+#: Newer versions of nginx and Caddy than Debian has.
+FRONTS = Path("/usr/local/lib/raftreg-fronts/bin")
 #: An installation of raftreg 0.5, whose Python and libraries run all earlier releases.
 RELEASED = Path("/usr/local/lib/raftreg-released/bin")
 

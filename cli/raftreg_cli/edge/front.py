@@ -1,11 +1,17 @@
 """`raftreg edge print`: the configuration of a front proxy for the edge of this host."""
 
+import os
 import re
+import shutil
+import subprocess
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import click
 
+from raftreg.core.config.entries.mesh_settings import TimeoutSettings
+from raftreg.dataplane.http.limits import Limits
 from raftreg.mesh.edge import EDGE_ADMIN_PORT, EDGE_PORT, READY_PATH
 
 _CADDY: Final = """\
@@ -66,16 +72,22 @@ map $http_upgrade $raftreg_connection {{
 server {{
     listen {http_port} default_server;
     listen [::]:{http_port} default_server;
+    large_client_header_buffers 2 {head_kib}k;
     return 308 https://$host{redirect_port}$request_uri;
 }}
 
 server {{
-    listen {https_port} ssl http2 default_server;
-    listen [::]:{https_port} ssl http2 default_server;
+    listen {https_port} ssl{old_http2} default_server;
+    listen [::]:{https_port} ssl{old_http2} default_server;
+    {new_http2}
     ssl_certificate "{cert_file}";
     ssl_certificate_key "{key_file}";
     ssl_protocols TLSv1.2 TLSv1.3;
+    # The edge decides which requests are valid, and removes forged headers in any spelling.
     client_max_body_size 0;
+    large_client_header_buffers 2 {head_kib}k;
+    underscores_in_headers on;
+    ignore_invalid_headers off;
 
     location / {{
         proxy_pass http://raftreg_edge;
@@ -88,13 +100,23 @@ server {{
         proxy_set_header Connection $raftreg_connection;
         proxy_buffering off;
         proxy_request_buffering off;
+        # The head of a response must fit into one buffer. nginx checks the other sizes against it.
+        proxy_buffer_size {head_kib}k;
+        proxy_buffers 4 {head_kib}k;
+        proxy_busy_buffers_size {head_kib}k;
+        proxy_temp_file_write_size {head_kib}k;
         # The timeouts of the services apply.
         proxy_read_timeout 1d;
+        proxy_send_timeout 1d;
+        # For a customer that stops reading: the default of Timeouts.Idle.
+        send_timeout {idle_s}s;
     }}
 }}
 """
 _HTTP_PORT: Final = 80
 _HTTPS_PORT: Final = 443
+#: The largest head that the edge accepts, with room for the headers that it adds.
+_HEAD_KIB: Final = Limits().head_bytes_max // 1024 + 4
 
 
 def _text(value: str) -> str:
@@ -141,6 +163,16 @@ def _ports(port: int, http_port: int, https_port: int, admin_port: int) -> dict[
         "admin_port": admin_port,
         "redirect_port": "" if https_port == _HTTPS_PORT else f":{https_port}",
     }
+
+
+def _nginx_version() -> tuple[int, ...]:
+    """Return the version of the nginx on this host; empty if it is unknown."""
+    folders = os.pathsep.join((*os.get_exec_path(), "/usr/sbin"))
+    if program := shutil.which("nginx", path=folders):
+        with suppress(OSError, subprocess.SubprocessError):
+            done = subprocess.run([program, "-v"], capture_output=True, timeout=10, check=True)
+            return tuple(map(int, re.findall(rb"[0-9]+", done.stderr)[:3]))
+    return ()
 
 
 @click.group("print")
@@ -204,4 +236,10 @@ def nginx(cert_file: str, key_file: str, **ports: int) -> None:
     raftreg edge print nginx | sudo tee /etc/nginx/conf.d/raftreg-edge.conf
     """  # noqa: D301  # click reads the \b
     values = _ports(admin_port=EDGE_ADMIN_PORT, **ports)
+    # Older versions refuse the new form of HTTP/2. Newer ones take the old form, with a warning.
+    if _nginx_version() >= (1, 25, 1):
+        values |= {"old_http2": "", "new_http2": "http2 on;  # needs nginx 1.25.1 or newer"}
+    else:
+        values |= {"old_http2": " http2", "new_http2": "# With nginx 1.25.1 or newer, print again."}
+    values |= {"head_kib": _HEAD_KIB, "idle_s": int(TimeoutSettings().idle_s)}
     click.echo(_NGINX.format(cert_file=cert_file, key_file=key_file, **values), nl=False)
