@@ -20,7 +20,7 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from raftreg_cli import imports, overview
+from raftreg_cli import container, imports, overview
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import printable
 from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
@@ -276,6 +276,9 @@ def _run(words: list[str]) -> None:
     first = words[0] if words else ""
     if first in _SHELLS and "RAFTREG_DEFAULT_CONSUL_DIR" in os.environ:
         os.execvp(first, words)  # the container's command
+    container.fork_below_init()
+    # Docker, Podman and Kubernetes keep it writable in a read-only container.
+    container.fall_back_for_temporary_files("/dev/shm")
     if first in {"agent", "consul", "dev", "server"}:
         from raftreg_cli.consul_image.program import own_words  # noqa: PLC0415  # heavy
 

@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
-from raftreg_agent.checks.orphans import own_child
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s
 
 REAP_WAIT_S = 5.0
@@ -52,22 +51,13 @@ async def run_program(args: Sequence[str], check: CheckDefinition) -> tuple[int 
     Raises:
         OSError, ValueError: It can't be started.
     """
-    with own_child() as child:
-        process = await asyncio.create_subprocess_exec(
-            *args,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            start_new_session=True,
-        )
-        child.pid = process.pid
-        return await _outcome(process, check)
-
-
-async def _outcome(
-    process: asyncio.subprocess.Process, check: CheckDefinition
-) -> tuple[int | None, str]:
-    """Wait for a program, and kill it after the timeout; see `run_program`."""
+    process = await asyncio.create_subprocess_exec(
+        *args,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+        start_new_session=True,
+    )
     tail = Tail(output_bytes_max(check))
     code = None
     try:

@@ -9,7 +9,7 @@ import click
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.config.processes import ProcessSettings
-from raftreg_cli import imports
+from raftreg_cli import container, imports
 from raftreg_cli.processes import heap, process
 from raftreg_cli.processes.settings_options import settings_options
 
@@ -26,6 +26,7 @@ def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]
     lock. SIGHUP reloads settings, definitions and certificates.
     """
     raise_descriptor_limit()
+    container.fall_back_for_temporary_files(settings.data_dir)  # snapshots outgrow /dev/shm
     imports.load_server_libraries()
     from raftreg_cli.processes.run_server import run_server  # noqa: PLC0415  # heavy; not for --help
 
