@@ -28,11 +28,12 @@ RUN python -m compileall -q -x '/(tests?|site-packages|idlelib)/' \
 # Health checks that were written for Consul's image call these.
 RUN command -v curl || (apt-get update && apt-get install -y --no-install-recommends curl wget \
     && rm -rf /var/lib/apt/lists/*)
+# The data belong to group 0, which a container has that runs as any other user, as on OpenShift.
 RUN groupadd --system --gid 8300 raftreg \
     && useradd --system --uid 8300 --gid raftreg --home-dir /var/lib/raftreg --shell /usr/sbin/nologin raftreg \
-    && install -d -o raftreg -g raftreg -m 0700 /var/lib/raftreg \
+    && install -d -o raftreg -g root -m 0770 /var/lib/raftreg \
     && install -d /consul /consul/config \
-    && install -d -o raftreg -g raftreg -m 0700 /consul/data
+    && install -d -o raftreg -g root -m 0770 /consul/data
 COPY --from=build /opt/raftreg /opt/raftreg
 COPY deploy/docker/healthcheck.py /opt/raftreg/
 COPY deploy/docker/consul /opt/raftreg/bin/

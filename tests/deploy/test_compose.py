@@ -79,6 +79,13 @@ def test_the_image_runs_as_nobody_special_from_hashed_requirements() -> None:
     assert load(SidecarSettings, flags={}, env=variables).client == "127.0.0.1"
 
 
+def test_any_user_with_group_0_can_write_to_the_volumes_of_the_image() -> None:
+    """OpenShift and `docker run --user UID` start the image as such a user."""
+    text = (DOCKER / "Dockerfile").read_text()
+    writable = re.findall(r"install -d -o raftreg -g root -m 0770 (\S+)", text)
+    assert writable == re.findall(r"^VOLUME (\S+)", text, re.M) != []
+
+
 def test_the_wheel_builds_from_the_files_that_the_dockerfile_copies(tmp_path: Path) -> None:
     """The ignore file lets exactly these files through."""
     lines = re.findall(r"^COPY (?!--from)(.+) \S+$", (DOCKER / "Dockerfile").read_text(), re.M)
