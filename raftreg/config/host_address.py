@@ -1,5 +1,6 @@
 """The address that a process announces if its settings name none."""
 
+import socket
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -47,11 +48,17 @@ def _remote_servers(settings: ProcessSettings) -> list[str]:
 
 
 def _towards(servers: list[str], versions: tuple[int, ...]) -> str:
-    """Return the address on the route to the first server that has one, else `own_address`."""
+    """Return the address on the route to the first server that has one, else `own_address`.
+
+    In Docker Swarm the servers' name resolves only once they are healthy, and the default route
+    leads to a bridge of one machine. The container's host name has its address for other machines.
+    """
     for server in filter(is_address, servers):
         if (6 if ":" in server else 4) in versions and (found := interfaces.source_for(server)):
             return found
-    return interfaces.own_address(versions)
+    is_unresolved = servers and not any(map(is_address, servers))
+    named = interfaces.resolved([socket.gethostname()]) if is_unresolved else ()
+    return interfaces.own_address(versions, named)
 
 
 def _for_wildcard(settings: ProcessSettings) -> str:

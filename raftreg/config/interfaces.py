@@ -103,19 +103,21 @@ def _is_local_only(address: InterfaceAddress) -> bool:
     return is_bridge or not address.is_forwardable
 
 
-def own_address(versions: Sequence[int]) -> str:
+def own_address(versions: Sequence[int], named: Sequence[str] = ()) -> str:
     """Return the address of this host for other hosts; "" if there is none, or no best one.
 
-    Private addresses come before public ones, then the interface of the default route before
-    others.
+    Private addresses come before public ones, then those of the host name, then the interface of
+    the default route.
 
     Args:
         versions: Versions of IP that may be used, the preferred one first.
+        named: Addresses of the host name.
     """
     usable = [each for each in addresses() if "up" in each.flags and not _is_local_only(each)]
     for version in versions:
         found = [each for each in usable if each.network.version == version]
         found = [each for each in found if each.is_private] or found
+        found = [each for each in found if each.address in named] or found
         default = [each for each in found if each.is_default]
         if default or len(found) == 1:
             return (default or found)[0].address

@@ -145,6 +145,25 @@ def test_the_address_of_the_host_is_found(
     assert not load.warned("this host announces")
 
 
+@pytest.mark.parametrize("bind", ["", 'bind = "0.0.0.0"'])
+@pytest.mark.parametrize(
+    ("join", "of_name", "expected"),
+    [
+        ('["tasks.not-yet"]', "192.168.1.5", "192.168.1.5"),
+        ('["tasks.not-yet"]', "127.0.1.1", OWN),
+        ('["tasks.not-yet"]', DOCKER, OWN),
+        ('["10.77.0.1"]', "192.168.1.5", OWN),
+        ("[]", "192.168.1.5", OWN),
+    ],
+)
+def test_the_host_name_decides_while_no_server_has_an_address(
+    load: Loader, host: Host, bind: str, join: str, of_name: str, expected: str
+) -> None:
+    """In Docker Swarm the default route leads to a bridge that other machines can't reach."""
+    host.names[socket.gethostname()] = [of_name]
+    assert load(AgentSettings, f'{bind} client = "0.0.0.0" join = {join}').address == expected
+
+
 def test_a_resolver_that_does_not_answer_does_not_stop_the_start(
     load: Loader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
