@@ -21,7 +21,7 @@ from raftreg.config import consul, consul_unused, exposure
 from raftreg.config.addresses import split_host_port
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
-from raftreg.config.node_name import default_name
+from raftreg.config.node_name import GENERATED_FORGET_AFTER_S, default_name, is_generated
 from raftreg.config.processes import OLDEST_LEVEL, AgentSettings, ProcessSettings, ServerSettings
 from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
@@ -43,7 +43,7 @@ def load[S: msgspec.Struct](
     Args:
         kind: One of the structs above, or another of the same form.
         flags: Field to value as given on the command line; None and () mean not given.
-        env: Environment; only names that begin with `RAFTREG_` are read.
+        env: Environment; only names that begin with `RAFTREG_` are settings.
         file: Settings file; None reads none.
         base_file: Settings file for what `file` leaves open.
         warn: Called with a sentence for settings without effect, and if other hosts will not reach
@@ -67,6 +67,8 @@ def load[S: msgspec.Struct](
     if "node" not in values and "data_dir" in values:
         replaces = bool(values.get("replace_consul"))
         values["node"] = default_name(values["data_dir"], replaces_consul=replaces)
+        if kind is AgentSettings and is_generated(values["node"], env):
+            values.setdefault("forget_after_s", GENERATED_FORGET_AFTER_S)
     settings = built(kind, with_listeners(values, warn))
     _check(settings)
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)

@@ -343,7 +343,8 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
         invitation_file: See docs/operations/joining.md#in-scripts-images-and-containers.
         forget_after_s: Time between the expiry of this host's lease and its removal from the
             registry, for containers and other hosts that do not come back. If it is not set,
-            `reap_after_s` of the servers applies.
+            `reap_after_s` of the servers applies; but 60 s if `node` is not set either, and the
+            host name is a container's id or the generated name of a pod.
         server: Internal: True for the agent inside a server process. The list of members shows it.
         raft_port: Internal: Raft port of that server, for the list of members; 0 for other agents.
     """
