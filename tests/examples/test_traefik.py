@@ -1,9 +1,13 @@
 """Traefik with routes from the catalog, and from keys."""
 
+from functools import partial
+from pathlib import Path
+
 import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Member
+from tests.e2e.sidecars import SERVICE_PORT, sidecars
 from tests.examples.backends import backend
 from tests.examples.programs import Programs
 from tests.support.tools import CLIENTS, find
@@ -73,3 +77,47 @@ async def test_routes_follow_the_catalog_and_the_keys(
         await answered("/tagged", "routed-b")
     for name in ("routed-a", "routed-b"):
         await api.put(agent, f"/v1/agent/service/deregister/{name}")
+
+
+async def test_calls_reach_a_sidecar_that_has_registered_itself(
+    agent: Member,
+    api: Api,
+    net: str,
+    programs: Programs,
+    http: aiohttp.ClientSession,
+    tmp_path: Path,
+) -> None:
+    """Traefik reads the tags of the sidecar, which follow those of its service."""
+    address = f"{net}.2"
+
+    async def answer(path: str) -> str:
+        async with http.get(f"http://{net}.1:8080{path}") as response:
+            return await response.text() if response.status == 200 else ""
+
+    async with sidecars(api, tmp_path) as hosts:
+        id_ = await hosts.service(agent, "meshed", address=address)
+        programs.start(
+            "traefik",
+            [
+                find("traefik", CLIENTS),
+                "--global.checkNewVersion=false",
+                f"--entryPoints.web.address={net}.1:8080",
+                f"--providers.consulCatalog.endpoint.address={agent.address}:{HTTP_PORT}",
+                "--providers.consulCatalog.exposedByDefault=false",
+                "--providers.consulCatalog.connectAware=true",
+                "--providers.consulCatalog.refreshInterval=200ms",
+                "--providers.providersThrottleDuration=100ms",
+            ],
+        )
+        for path in ("/first", "/second"):
+            tags = [
+                "traefik.enable=true",
+                "traefik.consulcatalog.connect=true",
+                f"traefik.http.routers.meshed.rule=Path(`{path}`)",
+            ]
+            await api.register(
+                agent, "meshed", ID=id_, Address=address, Port=SERVICE_PORT, Tags=tags
+            )
+            assert await until(f"a call of {path}", partial(answer, path)) == id_
+    for each in (id_, f"{id_}-sidecar-proxy"):
+        await api.put(agent, f"/v1/agent/service/deregister/{each}")

@@ -20,6 +20,7 @@ from raftreg.problems import Problem
 from raftreg.problems.thresholds import LASTING_S
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
+from raftreg.schema.catalog.service_definition import is_default_probe
 from raftreg_agent.process.listening_ports import listening_ports
 from raftreg_agent.process.own_address import is_assigned, source_address
 from raftreg_agent.registration.state import LocalState, Source
@@ -83,13 +84,14 @@ class InstanceAddresses:
     def aimed(self, check: CheckDefinition) -> CheckDefinition:
         """Return a check that follows its instance with its present target; others unchanged.
 
+        These are the checks with `FOLLOWS_INSTANCE`, and the default TCP check of a sidecar.
         The address of a host behind NAT may not be reachable from that host, so its interface
         stands in. The sidecar of an instance elsewhere has another loopback than this agent.
         """
         service = self._state.services.get(check.service_id)
-        if service is None or check.notes != FOLLOWS_INSTANCE:
+        row = service and service.row
+        if row is None or not (check.notes == FOLLOWS_INSTANCE or is_default_probe(check, row)):
             return check
-        row = service.row
         host, port = row.address or self._state.node.address, row.port
         is_here = is_assigned(host)
         if (sidecar := self._sidecar_of(row)) and (is_here or not row.address):

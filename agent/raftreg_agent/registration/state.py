@@ -24,7 +24,7 @@ from raftreg.model import (
 )
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import check_key, service_key
-from raftreg.schema.catalog.proxies import sidecar_id
+from raftreg.schema.catalog.proxies import inheriting, registered_itself_for, sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.causes import TIMEOUT, UNKNOWN
@@ -61,7 +61,8 @@ class LocalService(msgspec.Struct, frozen=True):
     """An instance of this host.
 
     Attributes:
-        row: The row for the catalog. With `EnableTagOverride` it has the catalog's tags.
+        row: The row for the catalog. With `EnableTagOverride` it has the catalog's tags. A sidecar
+            that has registered itself has the present tags and metadata of its instance.
         registered: The row as it was registered.
         source: Origin of the registration.
         sidecar_of: Id of the instance whose registration contained this sidecar; "" for none. Both
@@ -244,7 +245,7 @@ class LocalState:
             Ids of checks that were removed.
         """
         registered = row = msgspec.structs.replace(definition.service, node=self.node.name)
-        before = self.services.get(row.id)
+        row, before = self._inherited(row), self.services.get(row.id)
         if before and row.enable_tag_override and row.tags == before.registered.tags:
             row = msgspec.structs.replace(row, tags=before.row.tags)
         self.services[row.id] = LocalService(row, registered, source, definition.sidecar_of)
@@ -445,8 +446,20 @@ class LocalState:
                 callback()
         return edge
 
+    def _inherited(self, row: ServiceInstance) -> ServiceInstance:
+        """Return a row, with the values of its instance if it has registered itself as sidecar."""
+        of = self.services.get(row.proxy.get("DestinationServiceID", ""))
+        return inheriting(row, of.row) if of and registered_itself_for(row, of.row) else row
+
     def _service_changed(self, service_id: str) -> None:
-        """Mark an instance and its checks, whose rows contain its name and tags."""
+        """Mark an instance, and the rows that repeat its tags: its checks and its sidecar."""
+        sidecar = service_id in self.services and self.services.get(sidecar_id(service_id))
+        if sidecar and registered_itself_for(sidecar.row, self.services[service_id].row):
+            row = self._inherited(sidecar.registered)
+            if row != sidecar.row:
+                self.services[row.id] = msgspec.structs.replace(sidecar, row=row)
+                self.causes.record(service_key(row.id))
+                self._service_changed(row.id)
         self._ledger.touch_service(service_id)
         for check_id in self._of_service.get(service_id, ()):
             self._changed(check_id)

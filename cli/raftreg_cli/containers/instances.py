@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.config.addresses import bracketed, is_loopback_ip, join_host_port
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
@@ -311,7 +312,7 @@ def _probe(kind: str, settings: _Settings, target: str) -> dict[str, Any]:
         if setting := settings.get(f"check_{name.lower()}"):
             check[name] = setting.duration()
     if kind == "check_tcp":
-        return check | {"TCP": target}
+        return check | {"TCP": target, "Notes": FOLLOWS_INSTANCE}
     check["TLSSkipVerify"] = _is_on(settings, "check_tls_skip_verify")
     if kind == "check_grpc":
         return check | {"GRPC": target, "GRPCUseTLS": _is_on(settings, "check_grpc_use_tls")}

@@ -75,7 +75,8 @@ def plan(
         unread: Ids of containers that could not be inspected. Their instances stay as they are.
         anew: Register unchanged instances too.
     """
-    owned = {key: row for key, row in agent.services.items() if row.meta.get(ENGINE_META) == engine}
+    rows = (row for row in agent.services.values() if not row.kind)  # sidecars inherit the mark
+    owned = {row.id: row for row in rows if row.meta.get(ENGINE_META) == engine}
     taken = {key for key, row in owned.items() if _mark(row)[0] in unread}
 
     def precedence(instance: Instance) -> tuple[bool, bool, float]:

@@ -47,6 +47,9 @@ def registration_body(
     }
     if settings.owner:
         proxy["Config"][PROGRAM] = settings.owner
+    # As with `SidecarService`, a sidecar at the address of its host registers none.
+    is_own_address = settings.bind or address == (service or {}).get("Address")
+    published = address if is_own_address and not is_wildcard(address) else ""
     checks = [check]
     if service is not None:
         proxy["DestinationServiceID"] = service["ID"]
@@ -57,7 +60,7 @@ def registration_body(
         "ID": proxy_id,
         "Name": f"{settings.service}-sidecar-proxy",
         "Kind": CONNECT_PROXY,
-        "Address": settings.advertise or ("" if is_wildcard(address) else address),
+        "Address": settings.advertise or published,
         "Port": public_port,
         "Proxy": proxy,
         "Checks": checks,

@@ -52,8 +52,8 @@ from raftreg.model import (
 )
 from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import health_entry_json
-from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
-from raftreg.schema.catalog.zones import ZONE, sidecar_meta
+from raftreg.schema.catalog.proxies import CONNECT_PROXY, inheriting, steps_aside
+from raftreg.schema.catalog.zones import ZONE
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 
@@ -313,12 +313,8 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair | N
 
 def _with_defaults(row: ServiceInstance, represented: ServiceInstance) -> ServiceInstance:
     """Return a sidecar's row; tags, metadata and weights default to those of its instance."""
-    return msgspec.structs.replace(
-        row,
-        tags=row.tags or represented.tags,
-        meta=sidecar_meta(row.meta, represented.meta),
-        weights=represented.weights if row.weights == _EVEN else row.weights,
-    )
+    weights = represented.weights if row.weights == _EVEN else row.weights
+    return msgspec.structs.replace(inheriting(row, represented), weights=weights)
 
 
 class CoverageJson(TypedDict):

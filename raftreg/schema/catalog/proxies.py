@@ -221,13 +221,24 @@ def as_sidecar(row: ServiceInstance, of: ServiceInstance) -> ServiceInstance:
     proxy.setdefault("MeshGateway", {})
     proxy.setdefault("Expose", {})
     return msgspec.structs.replace(
-        row,
+        inheriting(row, of),
         kind=row.kind or CONNECT_PROXY,
-        tags=row.tags or of.tags,
-        meta=sidecar_meta(row.meta, of.meta),
         address=row.address or of.address,
         proxy=proxy,
     )
+
+
+def inheriting(row: ServiceInstance, of: ServiceInstance) -> ServiceInstance:
+    """Return a sidecar whose tags and metadata default to those of its instance."""
+    meta = sidecar_meta(row.meta, of.meta)
+    return msgspec.structs.replace(row, tags=row.tags or of.tags, meta=meta)
+
+
+def registered_itself_for(row: ServiceInstance, of: ServiceInstance) -> bool:
+    """Return whether a row is a sidecar that has registered itself for an instance."""
+    served = row.proxy.get("DestinationServiceName"), row.proxy.get("DestinationServiceID")
+    is_own = "registered_by" in (row.proxy.get("Config") or {})
+    return is_own and row.kind == CONNECT_PROXY and served == (of.name, of.id)
 
 
 def steps_aside(sidecar: ServiceInstance) -> bool:

@@ -261,6 +261,11 @@ def with_port(sidecar: ServiceDefinition, port: int) -> ServiceDefinition:
     return msgspec.structs.replace(sidecar, service=row, checks=checks)
 
 
+def is_default_probe(check: CheckDefinition, row: ServiceInstance) -> bool:
+    """Return whether a check is the TCP check that `with_port` gives to a sidecar."""
+    return row.kind == CONNECT_PROXY and check == _sidecar_checks(row, "")[0]
+
+
 def _sidecar_checks(row: ServiceInstance, owner: str) -> tuple[CheckDefinition, ...]:
     """Return the default checks of a sidecar. `owner` is the id of its service."""
     host = row.address or row.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
