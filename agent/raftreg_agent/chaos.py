@@ -15,7 +15,7 @@ import structlog
 
 from raftreg.config.chaos import ChaosHostSettings
 from raftreg.core.config.entries.chaos import FaultKind
-from raftreg.errors import NotProposed, Rejected
+from raftreg.errors import NotFound, NotProposed
 from raftreg.mesh.chaos.orders import HOST_ROWS_MAX, HostReport, Order, OrderTable
 from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.model import Status
@@ -222,7 +222,7 @@ class HostChaos:
         for check_id in wanted.keys() - present:
             order = wanted[check_id]
             # The source keeps the check out of the files of this agent.
-            with contextlib.suppress(Rejected):  # the instance has gone
+            with contextlib.suppress(NotFound):  # the instance has gone
                 self._registrations.put_check(_critical(check_id, order), Source.BUILTIN)
                 _log.warning("fault_began", instance=order.instance, experiment=order.experiment)
         if present != wanted.keys():

@@ -162,6 +162,7 @@ async def tell_agent(
         raise Ended(Type.INFO, f"no answer: {error}") from error
     if response.status == 200:
         return response
+    # Agents of 0.5 respond to an unknown check with 500.
     unheard = 400 <= response.status < 500 or b"does not have associated TTL" in response.body
     raise Ended(Type.FAIL if unheard else Type.INFO, refusal(response))
 

@@ -3,6 +3,7 @@
 import ipaddress
 import os
 import re
+from contextlib import suppress
 
 from raftreg.config.url_secrets import shown_url
 from raftreg.errors import ConfigurationError
@@ -92,6 +93,18 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     if not 0 < port <= 65_535:
         raise ConfigurationError(f"{shown_url(text)!r}: a port is between 1 and 65535")
     return match[1], port
+
+
+def host_advice(text: str) -> str:
+    """Return what to write for a host that stands in a URL, in brackets, with a port or a prefix.
+
+    The result is "" for any other text. It repeats no credentials.
+    """
+    with suppress(ConfigurationError):
+        host, _ = split_host_port(re.sub(r"^(\w+://)?(.*@)?|[/?#].*", "", text), 1)
+        if host != text:
+            return f"write only {host}, without scheme, brackets, port, path or prefix length"
+    return ""
 
 
 def why_not_bound(error: OSError) -> str:

@@ -6,8 +6,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Final
 
-from raftreg.config.addresses import is_address, is_wildcard
+from raftreg.config.addresses import host_advice, is_address, is_wildcard
 from raftreg.config.templates import expanded
+from raftreg.config.url_secrets import shown_url
 from raftreg.errors import ConfigurationError
 
 _UNIX: Final = "unix://"
@@ -49,8 +50,9 @@ def _host(name: str, text: str) -> str:
         return text
     with suppress(ValueError):
         return str(ip_address(text.removeprefix("[").removesuffix("]")))
-    if ":" in text:
-        raise ConfigurationError(f"{name} takes an address without a port, not {text}")
+    if (advice := host_advice(text)) or ":" in text:
+        reason = f"{name} takes an address without a port, not {shown_url(text)}"
+        raise ConfigurationError(f"{reason}: {advice}" if advice else reason)
     return text
 
 

@@ -18,7 +18,7 @@ from typing import Any, get_type_hints
 import msgspec
 
 from raftreg.config import consul, consul_unused, exposure
-from raftreg.config.addresses import split_host_port
+from raftreg.config.addresses import host_advice, split_host_port
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
 from raftreg.config.node_name import default_name
@@ -58,6 +58,7 @@ def load[S: msgspec.Struct](
     source = Sources(kind, warn)
     values = source.read_all(flags, env, file, base_file)
     if not issubclass(kind, ProcessSettings):  # a sidecar
+        _require_hosts(values)
         exposure.require_local_sidecar(
             values.get("client", "127.0.0.1"), is_open=values.get("acl.open", False)
         )
@@ -114,6 +115,14 @@ def built[S: msgspec.Struct](kind: type[S], values: Values, above: str = "") -> 
         elif above + name in values:
             own[name] = values[above + name]
     return kind(**own)
+
+
+def _require_hosts(values: Values) -> None:
+    """Raise `ConfigurationError` for an address of a sidecar that has more than a host."""
+    for name in ("bind", "advertise", "client", "local_address"):
+        if advice := host_advice(values.get(name, "")):
+            flag = name.replace("_", "-")
+            raise ConfigurationError(f"--{flag} is no IP address or host name: {advice}")
 
 
 def _drop_https(values: Values, warn: Callable[[str], None]) -> None:

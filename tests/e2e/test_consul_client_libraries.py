@@ -56,6 +56,7 @@ def _services(client: consul.Consul) -> None:
     index, found = client.health.service(name, passing=True)
     assert found == []
     assert agent.check.ttl_pass(f"service:{name}", "well") is True
+    assert agent.check.ttl_pass("service:gone") is False
     _, found = client.health.service(name, index=index, wait="20s", passing=True)
     assert [row["Service"]["Port"] for row in found] == [4242]
     assert client.health.checks(name)[1][0]["Output"] == "well"

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 
 from tests.cli.containers.engine import StandIn, described
@@ -271,3 +272,18 @@ async def test_implied_checks_pass_behind_nat(site: Site) -> None:
     for name in ("command", "run", "container", "api-sidecar-proxy"):
         checks = (await site.passing("service", name))["Checks"]
         assert any(f"{ADDRESS}:" in each["Output"] for each in checks), name
+
+
+async def test_an_agent_names_the_node_that_has_the_registration(api, new_cluster) -> None:
+    """As behind a load balancer, the heartbeat goes to another agent than the registration."""
+    cluster = new_cluster(servers=1, agents=1)
+    cluster.start()
+    await api.settled(cluster)
+    (server,), (agent,) = cluster.servers, cluster.agents
+    await api.register(server, "web", ID="web-1", Check={"TTL": "1h", "Status": "passing"})
+    await until("the instance in the copy", lambda: api.passing(agent, "web", "cached"))
+    async with aiohttp.ClientSession() as http:
+        for path in ("check/pass/service:web-1", "service/deregister/web-1"):
+            async with http.put(f"{agent.url}/v1/agent/{path}") as response:
+                assert response.status == 404
+                assert f'another node, "{server.name}"' in await response.text()

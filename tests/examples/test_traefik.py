@@ -87,7 +87,7 @@ async def test_calls_reach_a_sidecar_that_has_registered_itself(
     http: aiohttp.ClientSession,
     tmp_path: Path,
 ) -> None:
-    """Traefik reads the tags of the sidecar, which follow those of its service."""
+    """Traefik reads the tags of the sidecar, unless it is to call the service directly."""
     address = f"{net}.2"
 
     async def answer(path: str) -> str:
@@ -109,10 +109,10 @@ async def test_calls_reach_a_sidecar_that_has_registered_itself(
                 "--providers.providersThrottleDuration=100ms",
             ],
         )
-        for path in ("/first", "/second"):
+        for path, connect in (("/first", "true"), ("/second", "true"), ("/plain", "false")):
             tags = [
                 "traefik.enable=true",
-                "traefik.consulcatalog.connect=true",
+                f"traefik.consulcatalog.connect={connect}",
                 f"traefik.http.routers.meshed.rule=Path(`{path}`)",
             ]
             await api.register(

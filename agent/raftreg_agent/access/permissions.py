@@ -7,15 +7,19 @@ Errors repeat the ids of the request, and do not name the service behind an id. 
 write nothing on this host is refused whether or not an id exists.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.access.visible import visible
 from raftreg.core.catalog.reserved_checks import is_reserved_for_other
 from raftreg.core.catalog.rows import written_services
+from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import OWN_NODE as _NODE
 from raftreg.http.access.permissions import Authorization, Need
+from raftreg.http.unknown_ids import Kind, why_unknown, with_cause
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.node_sync import RowCause
@@ -53,12 +57,26 @@ def readable_service(
     return service.row if access.allows(Resource.SERVICE, service.row.name, Level.READ) else None
 
 
-def shows_check(rights: Rights, state: LocalState, check_id: str) -> bool:
-    """Return whether rights allow reading a check of this host, without counting a denial."""
-    service = state.services.get(state.checks[check_id].definition.service_id)
-    if service is None:
-        return rights.allows(Resource.NODE, state.node.name, Level.READ)
-    return rights.allows(Resource.SERVICE, service.row.name, Level.READ)
+@contextmanager
+def naming_cause(access: Authorization, local: LocalAgent, kind: Kind, id_: str) -> Iterator[None]:
+    """Add the cause to a block's `NotFound` for an id, from the rows that the caller may read.
+
+    Hidden rows count as no denial.
+    """
+    try:
+        yield
+    except NotFound as error:
+        state, known = local.state, dict[str, str]()
+        for owner in ("", *state.services):
+            name = state.services[owner].row.name if owner else state.node.name
+            if access.rights.allows(Resource.SERVICE if owner else Resource.NODE, name, Level.READ):
+                if kind == "check":
+                    known |= {row.check_id: row.name for row in state.checks_of(owner)}
+                elif owner:
+                    known[owner] = name
+        shown = visible(local.catalog(), access.rights)
+        cause = why_unknown(kind, id_, state.node.name, known, shown)
+        raise NotFound(with_cause(error.message, cause)) from None
 
 
 def require_registration(

@@ -92,8 +92,9 @@ class HealthRoutes:
 
 
 def _response(request: web.Request, body: object, reason: str, status: int) -> web.Response:
-    """Respond with `body`, or with `reason` alone for `?format=text`."""
+    """Respond with `body`, or with `reason` alone for `?format=text` and `Accept: text/plain`."""
     headers = {"X-Consul-Reason": header_value(reason)}
-    if request.query.get("format") == "text":
+    accepts_text = request.headers.get("Accept", "").startswith("text/plain")
+    if accepts_text or request.query.get("format") == "text":
         return text_response(reason, status, headers)
     return json_response(request, body, status=status, headers=headers)

@@ -1,6 +1,5 @@
 """`/v1/agent/checks` and `check/*`: the health checks of this host."""
 
-from functools import partial
 from typing import Literal
 
 from aiohttp import web
@@ -24,10 +23,10 @@ from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg_agent.access.permissions import (
     cause_of,
+    naming_cause,
     require_check_change,
     require_check_content,
     require_check_owner,
-    shows_check,
 )
 from raftreg_agent.api.common import id_in_path, json_response
 from raftreg_agent.local import LocalAgent
@@ -81,9 +80,10 @@ class CheckRoutes:
         require_check_owner(access, self._local.state, text_in(body, "ServiceID"))
         check = check_definition(body)
         require_check_content(access, self._local, check)
-        await self._local.requests.register_check(
-            check, token=token_of(request).secret, by=cause_of(access)
-        )
+        with naming_cause(access, self._local, "service", check.service_id):
+            await self._local.requests.register_check(
+                check, token=token_of(request).secret, by=cause_of(access)
+            )
         return web.Response()
 
     @route(
@@ -96,9 +96,8 @@ class CheckRoutes:
         check_id, state = id_in_path(request, "check ID"), self._local.state
         access = authorization_of(request)
         require_check_change(access, state, check_id)
-        await self._local.requests.deregister_check(
-            check_id, partial(shows_check, access.rights, state), by=cause_of(access)
-        )
+        with naming_cause(access, self._local, "check", check_id):
+            await self._local.requests.deregister_check(check_id, by=cause_of(access))
         return web.Response()
 
     @route(
@@ -150,11 +149,11 @@ class CheckRoutes:
         return json_response(request, is_known)
 
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
-        check_id = id_in_path(request, "check ID")
-        require_check_change(authorization_of(request), self._local.state, check_id)
-        await self._local.requests.set_check_status(
-            check_id, status, output, by=cause_of(authorization_of(request))
-        )
+        check_id, access = id_in_path(request, "check ID"), authorization_of(request)
+        require_check_change(access, self._local.state, check_id)
+        requests = self._local.requests
+        with naming_cause(access, self._local, "check", check_id):
+            await requests.set_check_status(check_id, status, output, by=cause_of(access))
 
 
 def check_update(obj: object) -> tuple[Status, str]:

@@ -174,6 +174,8 @@ class CheckStatusRoute:
         access = self._context.authorizer.find_for_change(caller.token)
         if access is None or (caller.body and self._result):
             return False
+        if self._check_id not in self._local.state.checks:  # the ordinary route names the cause
+            return False
         if (principal := access.principal) is not None:
             is_current = self._writers_at == self._local.state.changes_total
             is_known = is_current and principal.rights in self._writers

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
-from raftreg.config.addresses import covers, is_address, is_loopback, join_host_port
+from raftreg.config.addresses import covers, host_advice, is_address, is_loopback, join_host_port
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.changes import fold
@@ -63,6 +63,7 @@ def address_problem(
         reason = "other hosts can't reach a loopback address"
     elif not is_address(host) and _NO_HOST_NAME.search(host):
         reason = "that is neither an IP address nor a host name"
+        remedy = f"Register it again: {host_advice(host) or 'leave out the address'}."
     else:
         return None
     fact = (
@@ -89,7 +90,7 @@ class InstanceAddresses:
         stands in. The sidecar of an instance elsewhere has another loopback than this agent.
         """
         service = self._state.services.get(check.service_id)
-        row = service and service.row
+        row = service.row if service else None
         if row is None or not (check.notes == FOLLOWS_INSTANCE or is_default_probe(check, row)):
             return check
         host, port = row.address or self._state.node.address, row.port

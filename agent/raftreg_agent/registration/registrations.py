@@ -15,7 +15,7 @@ from raftreg.client.liveness.program_check import owner_of_proxy
 from raftreg.config import AgentSettings
 from raftreg.core.results import quoted
 from raftreg.dns.name_warnings import NameWarnings
-from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
+from raftreg.errors import ConfigurationError, InvalidRequest, NotFound, Rejected, TooLarge
 from raftreg.model import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, ServiceInstance, Status
 from raftreg.problems import Problem
 from raftreg.runtime.clock import Clock
@@ -152,7 +152,7 @@ class Registrations:
         """Register a check, or change it. As in `put_service`, the caller stores it.
 
         Raises:
-            Rejected: Its service is not registered on this host.
+            NotFound: Its service is not registered on this host.
             TooLarge: It exceeds a limit.
         """
         refuse_large_check(self._state, check)
@@ -330,7 +330,7 @@ class Registrations:
         for check in loaded.checks.values():
             try:
                 self._put_check(check, Source.CONFIG)
-            except Rejected as error:
+            except NotFound as error:
                 log.warning("check_definition_ignored", check=check.check_id, error=error.message)
 
     def _adopt_sidecar(self, definition: ServiceDefinition) -> None:
@@ -371,7 +371,7 @@ class Registrations:
                 )
             try:
                 self._put_check(check, Source.API)
-            except Rejected as error:
+            except NotFound as error:
                 log.warning("stored_check_ignored", check=check.check_id, error=error.message)
                 self._persistence.drop_check(check.check_id)
         self._persistence.recall_places(stored.services, stored.checks)

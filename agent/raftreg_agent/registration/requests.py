@@ -1,13 +1,10 @@
 """Requests of API clients that change registrations: each waits for the disk and the catalog."""
 
-from collections.abc import Callable, Coroutine, Mapping
-from difflib import get_close_matches
-from itertools import islice
+from collections.abc import Coroutine
 from typing import Any
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
-from raftreg.core.results import quoted
-from raftreg.errors import NotFound, NotProposed, Rejected
+from raftreg.errors import NotProposed, Rejected
 from raftreg.model import SIDECAR_CHECK_PREFIX, Status
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import RowCause, check_key, service_key
@@ -17,15 +14,12 @@ from raftreg_agent.parts import Context, Parts
 from raftreg_agent.registration.causes import UNKNOWN
 from raftreg_agent.registration.host import Host
 from raftreg_agent.registration.own_rows import maintenance_check
-from raftreg_agent.registration.state import Source
+from raftreg_agent.registration.state import Source, unknown_id
 
 #: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
 SYNC_WAIT_S = 5.0
 #: The same while the lease is lost and can't be renewed.
 CUT_OFF_WAIT_S = 0.25
-#: For an unknown id: number of similar ids in the error, and number of ids that are compared.
-SUGGESTIONS_MAX = 3
-COMPARED_MAX = 1000
 
 
 def setup(context: Context, parts: Parts, host: Host, lease: LeaseKeeper) -> RegistrationRequests:
@@ -131,32 +125,19 @@ class RegistrationRequests:
                 self._scheduler.hurry(check.check_id)
         return self._settle(*keys)
 
-    async def deregister_service(
-        self,
-        service_id: str,
-        shows: Callable[[str], bool] = lambda _: True,
-        *,
-        by: RowCause = UNKNOWN,
-    ) -> None:
+    async def deregister_service(self, service_id: str, *, by: RowCause = UNKNOWN) -> None:
         """Remove an instance with its checks and sidecar; return when the catalog has it no more.
-
-        Args:
-            service_id: The instance.
-            shows: Returns whether an error may name the instances of a service.
-            by: The caller.
 
         Raises:
             InvalidRequest: It is the instance that represents this server.
-            NotFound: There is no such instance; the text names similar ids.
+            NotFound: There is no such instance.
         """
         self._require_running()
         self._registrations.refuse_builtin(service_id)
         with self._state.causes.by(by):
             existed = self._registrations.remove_service(service_id)
         if not existed:
-            rows = self._state.service_rows().values()
-            known = {row.id: row.name for row in rows if shows(row.name)}
-            raise _unknown_id("service", service_id, known)
+            raise unknown_id("service", service_id)
         await self._settle()
 
     async def register_check(
@@ -172,30 +153,17 @@ class RegistrationRequests:
         self._persistence.put_token(check_key(check.check_id), token)
         await self._settle(check_key(check.check_id))
 
-    async def deregister_check(
-        self,
-        check_id: str,
-        shows: Callable[[str], bool] = lambda _: True,
-        *,
-        by: RowCause = UNKNOWN,
-    ) -> None:
+    async def deregister_check(self, check_id: str, *, by: RowCause = UNKNOWN) -> None:
         """Remove a check; return when the catalog does not have it any more.
 
-        Args:
-            check_id: The check.
-            shows: Returns whether an error may name the check with an id.
-            by: The caller.
-
         Raises:
-            NotFound: There is no such check; the text names similar ids.
+            NotFound: There is no such check.
         """
         self._require_running()
         with self._state.causes.by(by):
             existed = self._registrations.remove_check(check_id)
         if not existed:
-            checks = self._state.checks.items()
-            known = {id_: check.definition.name for id_, check in checks if shows(id_)}
-            raise _unknown_id("check", check_id, known)
+            raise unknown_id("check", check_id)
         await self._settle()
 
     async def set_check_status(
@@ -206,8 +174,8 @@ class RegistrationRequests:
         If no server can be reached, return after a bounded wait, as `register_service` does.
 
         Raises:
-            Rejected: There is no such check, it is no TTL check, or the status could not be written
-                to disk.
+            NotFound: There is no such check.
+            Rejected: It is no TTL check, or the status could not be written to disk.
             NotProposed: The agent is stopping.
         """
         with self._state.causes.by(by):
@@ -226,7 +194,7 @@ class RegistrationRequests:
             decides when a changed output is sent.
 
         Raises:
-            Rejected: There is no such check, or it is no TTL check.
+            NotFound, Rejected: There is no such check, or it is no TTL check.
             NotProposed: The status differs, and the agent is stopping.
         """
         check = self._state.checks.get(check_id)
@@ -259,7 +227,7 @@ class RegistrationRequests:
         """Change maintenance in memory; return the key of its check, or "" if nothing changes."""
         self._require_running()
         if service_id and service_id not in self._state.services:
-            raise NotFound(f'Unknown service ID "{service_id}"')
+            raise unknown_id("service", service_id)
         check = maintenance_check(service_id, reason)
         if enable:
             if present := self._state.checks.get(check.check_id):
@@ -304,20 +272,3 @@ class RegistrationRequests:
         for key in keys:
             if key in self._ledger.refused:
                 raise Rejected(f"the registry refuses {key}: {self._ledger.refused[key]}")
-
-
-def _unknown_id(what: str, asked: str, known: Mapping[str, str]) -> NotFound:
-    """Build the error for an id that is not registered here. It names similar ids.
-
-    Args:
-        what: "service" or "check".
-        asked: The unknown id.
-        known: Names by id.
-    """
-    named = list(islice((id_ for id_, name in known.items() if name == asked), SUGGESTIONS_MAX))
-    similar = named or get_close_matches(asked, islice(known, COMPARED_MAX), n=SUGGESTIONS_MAX)
-    hint = f" Did you mean {' or '.join(map(quoted, similar))}?" if similar else ""
-    return NotFound(
-        f"Unknown {what} ID {quoted(asked)}. Ensure that the {what} ID is passed, not the {what} "
-        f"name.{hint}"
-    )

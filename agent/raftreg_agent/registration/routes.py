@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from aiohttp import web
 
-from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.rights import Resource
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.authorizer import WaitingCaller, token_of
@@ -37,6 +37,7 @@ from raftreg.schema.filter_fields import SERVICE
 from raftreg_agent.access.permissions import (
     WRITE_NODE,
     cause_of,
+    naming_cause,
     readable_service,
     require_registration,
     require_service_change,
@@ -154,11 +155,8 @@ class ServiceRoutes:
         service_id = id_in_path(request, "service ID")
         access = authorization_of(request)
         require_service_change(access, self._local.state, service_id)
-        await self._local.requests.deregister_service(
-            service_id,
-            lambda name: access.rights.allows(Resource.SERVICE, name, Level.READ),
-            by=cause_of(access),
-        )
+        with naming_cause(access, self._local, "service", service_id):
+            await self._local.requests.deregister_service(service_id, by=cause_of(access))
         return web.Response()
 
     @route(
@@ -171,7 +169,8 @@ class ServiceRoutes:
         """Starts or ends maintenance of a service instance; discovery leaves it out meanwhile."""
         service_id = id_in_path(request, "service ID")
         require_service_change(authorization_of(request), self._local.state, service_id)
-        return await self._maintenance(request, service_id)
+        with naming_cause(authorization_of(request), self._local, "service", service_id):
+            return await self._maintenance(request, service_id)
 
     @route("PUT /v1/agent/maintenance", needs=WRITE_NODE, query=_MAINTENANCE)
     async def node_maintenance(self, request: web.Request) -> web.Response:

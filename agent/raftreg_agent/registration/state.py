@@ -11,6 +11,7 @@ import msgspec
 
 from raftreg.caches import KIB, memo
 from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
 from raftreg.model import (
@@ -24,7 +25,12 @@ from raftreg.model import (
 )
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import check_key, service_key
-from raftreg.schema.catalog.proxies import inheriting, registered_itself_for, sidecar_id
+from raftreg.schema.catalog.proxies import (
+    inheriting,
+    registered_itself_for,
+    routes_plaintext,
+    sidecar_id,
+)
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.causes import TIMEOUT, UNKNOWN
@@ -289,10 +295,10 @@ class LocalState:
         """Register a check of the host or of one of its instances.
 
         Raises:
-            Rejected: The instance is unknown.
+            NotFound: The instance is unknown.
         """
         if check.service_id and check.service_id not in self.services:
-            raise Rejected(f'ServiceID "{check.service_id}" does not exist')
+            raise NotFound(f"ServiceID {quoted(check.service_id)} does not exist")
         self._put(check, source, now_s)
 
     def remove_check(self, check_id: str) -> bool:
@@ -337,10 +343,13 @@ class LocalState:
         """Set the status of a TTL check and restart its TTL. Return True if the status changed.
 
         Raises:
-            Rejected: There is no such check, or it is no TTL check.
+            NotFound: There is no such check.
+            Rejected: It is no TTL check.
         """
         check = self.checks.get(check_id)
-        if check is None or check.definition.ttl_s <= 0:
+        if check is None:
+            raise unknown_id("check", check_id)
+        if check.definition.ttl_s <= 0:
             raise Rejected(f'CheckID "{check_id}" does not have associated TTL')
         edge = check.machine.set_status(status, output and _clipped(output), now_s)
         return self._after_result(check, edge=edge, now_s=now_s)
@@ -449,7 +458,10 @@ class LocalState:
     def _inherited(self, row: ServiceInstance) -> ServiceInstance:
         """Return a row, with the values of its instance if it has registered itself as sidecar."""
         of = self.services.get(row.proxy.get("DestinationServiceID", ""))
-        return inheriting(row, of.row) if of and registered_itself_for(row, of.row) else row
+        if of is None or not registered_itself_for(row, of.row):
+            return row
+        tags = () if routes_plaintext(of.row.tags) else of.row.tags
+        return inheriting(row, msgspec.structs.replace(of.row, tags=tags))
 
     def _service_changed(self, service_id: str) -> None:
         """Mark an instance, and the rows that repeat its tags: its checks and its sidecar."""
@@ -501,6 +513,12 @@ class LocalState:
             type=check_type(definition),
             definition=_times(definition.interval_s, definition.timeout_s),
         )
+
+
+def unknown_id(kind: str, asked: str) -> NotFound:
+    """Return Consul's error for the id of a "service" or "check" that this host does not have."""
+    advice = f"Ensure that the {kind} ID is passed, not the {kind} name."
+    return NotFound(f"Unknown {kind} ID {quoted(asked)}. {advice}")
 
 
 def _clipped(note: str) -> str:

@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE, address_check_id
 from raftreg.config import is_setting, join_host_port, split_host_port
-from raftreg.config.addresses import is_address, is_wildcard
+from raftreg.config.addresses import host_advice, is_address, is_wildcard
 from raftreg.config.files import decoded
 from raftreg.config.text_files import read_all
 from raftreg.config.url_secrets import shown_url
@@ -105,10 +105,8 @@ def definition(service: ServiceOptions) -> dict[str, Any]:
 def checked_address(text: str, place: str) -> str:
     """Return an address to which callers can connect; raise `InvalidRequest` for another text."""
     if is_wildcard(text) or not (is_address(text) or _HOST_NAME.fullmatch(text)):
-        raise InvalidRequest(
-            f"{place}: {shown_url(text)!r} is no address for callers: write one IP address or "
-            "host name, without scheme or port"
-        )
+        advice = host_advice(text) or "write one IP address or host name"
+        raise InvalidRequest(f"{place}: {shown_url(text)!r} is no address for callers: {advice}")
     return text
 
 

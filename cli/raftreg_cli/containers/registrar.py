@@ -14,7 +14,7 @@ import structlog
 
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.agent import AgentAPI
-from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
+from raftreg.errors import Forbidden, InvalidRequest, NotFound, RaftregError, Rejected, TooLarge
 from raftreg.problems.work import STANDING, note
 from raftreg.runtime.clock import Clock
 from raftreg_cli.containers.container import Container, is_stop_signal
@@ -267,7 +267,7 @@ class Registrar:
                 status, output = change.health
                 await self._agent.update_check(state_check_id(key), status, output=output)
                 _log.info("instance_changed", instance=key, status=status.value)
-        except (Forbidden, InvalidRequest, Rejected, TooLarge) as error:
+        except (Forbidden, InvalidRequest, NotFound, Rejected, TooLarge) as error:
             return Mistake(change.subject, f"the agent refuses it: {error.message}")
         return None
 

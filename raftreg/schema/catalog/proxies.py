@@ -5,6 +5,7 @@ TLS itself. `Connect.SidecarService` registers a proxy together with its service
 https://developer.hashicorp.com/consul/docs/connect/registration/service-registration.
 """
 
+import re
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 import msgspec
@@ -39,6 +40,8 @@ OWN_SIDECAR: Final = "raftreg proxy"
 #: Protocols that it carries as TCP although they have calls, and the kind of that finding.
 HTTP2: Final = frozenset({"http2", "grpc"})
 PASSED_AS_TCP: Final = "passed-as-tcp"
+#: Tags by which Traefik, with any prefix, and Fabio route to the instances of every service.
+_ROUTING_TAG: Final = re.compile(r"urlprefix-|[^.=]+\.(enable=|(http|tcp|udp)\.)", re.IGNORECASE)
 
 
 class Upstream(TypedDict, total=False):
@@ -232,6 +235,15 @@ def inheriting(row: ServiceInstance, of: ServiceInstance) -> ServiceInstance:
     """Return a sidecar whose tags and metadata default to those of its instance."""
     meta = sidecar_meta(row.meta, of.meta)
     return msgspec.structs.replace(row, tags=row.tags or of.tags, meta=meta)
+
+
+def routes_plaintext(tags: tuple[str, ...]) -> bool:
+    """Return whether tags make a front proxy call their owner without the TLS of the mesh.
+
+    On a sidecar too, such tags define a route twice, and Traefik then drops the route.
+    """
+    uses_mesh = any(tag.lower().endswith(".consulcatalog.connect=true") for tag in tags)
+    return not uses_mesh and any(map(_ROUTING_TAG.match, tags))
 
 
 def registered_itself_for(row: ServiceInstance, of: ServiceInstance) -> bool:

@@ -21,6 +21,7 @@ from raftreg.schema.bodies import Rules, convert, text_in
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.permissions import require_by_state, unwritten_head
+from raftreg.server.catalog.causes import naming_cause
 from raftreg.server.catalog.json import (
     CatalogDeregistrationBody,
     CatalogRegistrationBody,
@@ -87,7 +88,8 @@ class Catalog(Endpoints):
             stored = await as_stored(reads, command)
         else:
             stored = respelled(reads.catalog(), command)
-        outcome = await self._context.writes.run(request, stored)
+        with naming_cause(reads, access.rights, stored):
+            outcome = await self._context.writes.run(request, stored)
         if command.service is not None:
             self._name_warnings.look_at(command.service.name)
         return Reply(TRUE, head=write_head(outcome))

@@ -92,8 +92,6 @@ class DiscoveryChains(Endpoints):
         """Compile the chain. The trust domain in it is created first, unless the read is stale."""
         service = request.match_info["service"]
         datacenter = query_of(request).get("compile-dc", "")
-        if datacenter.lower() not in directory_of(self._context.machine.state.config).peers:
-            self._context.check_datacenter(datacenter)
         reading = ReadRequest(self._context, request)
         if reading.options.consistency is not Consistency.STALE:
             await self._issuer.ensure()  # the trust domain is part of the answer

@@ -21,6 +21,7 @@ from raftreg.model import Session
 from raftreg.schema.bodies import convert, text_in
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_by_state, unwritten_head
+from raftreg.server.catalog.causes import naming_cause
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored
 from raftreg.server.datacenters.protocol import FROM
@@ -64,7 +65,8 @@ class Sessions(StoreEndpoints):
         command = SessionCreate(session=replace(session, owner=owner_of(authorization_of(request))))
         await until_registered(self._context, request, command)
         command = await as_stored(self._context.reads, command)
-        outcome = await self._stores.write(request, command)
+        with naming_cause(self._context.reads, authorization_of(request).rights, command):
+            outcome = await self._stores.write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
     @route("PUT /v1/session/destroy/{id:(?s:.*)}", needs=BY_HANDLER, answer=bool)

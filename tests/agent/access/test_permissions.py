@@ -193,7 +193,7 @@ async def test_a_heartbeat_is_judged_by_the_present_service_of_its_check() -> No
                 return statuses
 
             await app.view.ready.wait()
-            assert await beats(other) == [500], "an unknown check needs no permission"
+            assert await beats(other) == [404], "an unknown check needs no permission"
             await register("web", Check={"CheckID": "ttl", "TTL": "1h", "Status": "passing"})
             assert await beats(other, web, web, other, web) == [403, 200, 200, 403, 200]
             await register("other")

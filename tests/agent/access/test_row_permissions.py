@@ -20,11 +20,13 @@ class Host(NamedTuple):
     Attributes:
         put: Sends a request below `/v1/agent/` with a token; returns status and body.
         web: Token of the services `web…`.
+        writer: Token that may write all sessions and the node `near`, and read nothing else.
     """
 
     put: Callable[..., Awaitable[tuple[int, str]]]
     state: LocalState
     web: str
+    writer: str
 
 
 @pytest.fixture
@@ -41,7 +43,10 @@ async def host(session: aiohttp.ClientSession) -> AsyncIterator[Host]:
         check = {"CheckID": "service:web-sidecar-proxy:1", "TTL": "1h", "Status": "passing"}
         db = {"ID": "store-1", "Name": "db", "Check": check}
         assert await put("service/register", MANAGEMENT, db) == (200, "")
-        yield Host(put, found.local.state, await token(found, WEB))
+        writer = 'session_prefix "" { policy = "write" } node "near" { policy = "write" }'
+        yield Host(
+            put, found.local.state, await token(found, WEB), await token(found, writer, "writer")
+        )
 
 
 @pytest.mark.parametrize(
@@ -82,9 +87,77 @@ async def test_maintenance_replaces_a_check_with_its_id(host: Host) -> None:
     assert (status, in_maintenance) == (Status.CRITICAL, True)
 
 
-@pytest.mark.parametrize("path", ["service/deregister/db", "check/deregister/service:web-sidecar"])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "service/deregister/db",
+        "check/deregister/service:web-sidecar",
+        "check/pass/service:web-sidecar",
+    ],
+)
 async def test_only_readable_ids_are_suggested(host: Host, path: str) -> None:
     """The error for an unknown id names similar ones."""
     assert "Did you mean" in (await host.put(path, MANAGEMENT))[1]
     status, text = await host.put(path, host.web)
     assert (status, "Did you mean" in text) == (404, False)
+
+
+FAR = {
+    "Node": "far.example.test",
+    "Address": "10.0.0.9",
+    "Service": {"ID": "db-9", "Service": "db"},
+    "Check": {"CheckID": "alive-9", "Name": "Alive", "ServiceID": "db-9", "Status": "passing"},
+}
+ELSEWHERE = 'That ID is registered at another node, "far.example.test".'
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "start"),
+    [
+        ("check/pass/alive-9", None, 'Unknown check ID "alive-9"'),
+        ("check/update/alive-9", {"Status": "passing"}, 'Unknown check ID "alive-9"'),
+        ("check/deregister/alive-9", None, 'Unknown check ID "alive-9"'),
+        ("service/deregister/db-9", None, 'Unknown service ID "db-9"'),
+        ("service/maintenance/db-9?enable=true", None, 'Unknown service ID "db-9"'),
+        (
+            "check/register",
+            {"Name": "c", "TTL": "1h", "ServiceID": "db-9"},
+            'ServiceID "db-9" does',
+        ),
+    ],
+)
+async def test_the_node_of_an_id_is_named_if_it_is_readable(
+    host: Host, path: str, body: Any, start: str
+) -> None:
+    assert (await host.put("../catalog/register", MANAGEMENT, FAR))[0] == 200
+    for secret, is_named in ((MANAGEMENT, True), (host.web, False)):
+        status, text = await host.put(path, secret, body)
+        assert (status, text.startswith(start)) == (404, True), text
+        assert (text.endswith(ELSEWHERE), "far" in text) == (is_named, is_named)
+
+
+async def test_refused_sessions_and_catalog_checks_name_a_readable_cause(host: Host) -> None:
+    near, node = {"Node": "near", "Address": "10.0.0.8"}, 'the node "far.example.test"?'
+    for row in (FAR, near):
+        assert (await host.put("../catalog/register", MANAGEMENT, row))[0] == 200
+
+    def checked(node: str, check: str) -> dict[str, Any]:
+        return {"Node": node, "NodeChecks": [check]}
+
+    def of(row: dict[str, Any], service_id: str) -> dict[str, Any]:
+        return row | {"Service": None, "Check": {"Name": "c", "ServiceID": service_id}}
+
+    for path, body, start, end in (
+        ("session/create", {"Node": "FAR"}, "Missing node registration", node),
+        ("session/create", {"Node": "10.0.0.9"}, "Missing node registration", node),
+        ("session/create", {"Node": "10.0.0.7"}, "Missing node registration", "registration"),
+        ("session/create", {"Node": "near"}, "Missing check 'serfHealth'", '"NodeChecks": [].'),
+        ("session/create", checked("near", "alive-9"), "Missing check 'alive-9'", ELSEWHERE),
+        ("session/create", checked("far.example.test", "Alive"), "Missing check", '"alive-9"?'),
+        ("catalog/register", of(near, "db-9"), "Missing service registration", ELSEWHERE),
+        ("catalog/register", of(FAR, "db"), "Missing service registration", '"db-9"?'),
+    ):
+        status, text = await host.put(f"../{path}", MANAGEMENT, body)
+        assert (status, text.startswith(start), text.endswith(end)) == (500, True, True), text
+        text = (await host.put(f"../{path}", host.writer, body))[1]
+        assert ("another node" in text, "Did you mean" in text) == (False, False), text

@@ -51,10 +51,10 @@ class Agent:
         self.server = server
         self._session = session
 
-    async def ask(self, method: str, path: str, body: Any = None, data: Any = None) -> Answer:
+    async def ask(self, method: str, path: str, body: Any = None, **options: Any) -> Answer:
         """Send a request; return the response with its body."""
         url = f"http://{self.app.http_address}{path}"
-        async with self._session.request(method, url, json=body, data=data) as answer:
+        async with self._session.request(method, url, json=body, **options) as answer:
             return Answer(answer, await answer.read())
 
     async def get(self, path: str) -> Any:
@@ -132,10 +132,11 @@ async def test_registering_again_replaces_checks_only_when_asked(agent: Agent) -
         (
             "check/register",
             {"Name": "c", "TTL": "9s", "ServiceID": "no"},
-            500,
+            404,
             'ServiceID "no" does not exist',
         ),
-        ("check/pass/no", None, 500, 'CheckID "no" does not have associated TTL'),
+        ("check/pass/no", None, 404, 'Unknown check ID "no". Ensure that the check ID'),
+        ("check/update/no", {"Status": "passing"}, 404, 'Unknown check ID "no"'),
         ("check/update/c", {"Status": "fine"}, 400, "Status must be one of critical, passing"),
         ("maintenance", None, 400, "Missing value for enable"),
         ("maintenance?enable=perhaps", None, 400, "enable"),
@@ -153,6 +154,13 @@ async def test_bad_input_is_refused_in_plain_text(
     assert answer.content_type == "text/plain"
     assert says in answer.text
     assert await agent.get("/v1/agent/services") == {}
+
+
+async def test_health_is_text_for_a_client_that_asks_for_text(agent: Agent) -> None:
+    await agent.put("/v1/agent/service/register", {"Name": "web"})
+    for accept, kind in (("text/plain", "text/plain"), ("*/*, text/plain", "application/json")):
+        path = "/v1/agent/health/service/id/web"
+        assert (await agent.ask("GET", path, headers={"Accept": accept})).content_type == kind
 
 
 async def test_malformed_and_large_bodies_are_refused(agent: Agent) -> None:
@@ -194,10 +202,14 @@ async def test_unknown_paths_are_404(agent: Agent) -> None:
         ("service/deregister/web/2", 'Did you mean "web/1"?'),
         ("check/deregister/mine", 'Did you mean "own"?'),
         ("check/deregister/service:web/1", 'Did you mean "service:web/1:1"?'),
+        ("service/deregister/WEB/1", 'Did you mean "web/1"?'),
+        ("service/maintenance/web?enable=true", 'Did you mean "web/1"?'),
+        ("check/pass/mine", 'Did you mean "own"?'),
+        ("check/fail/OWN", 'Did you mean "own"?'),
         ("service/deregister/nothing", "not the service name."),
     ],
 )
-async def test_deregistering_an_unknown_id_names_similar_ones(
+async def test_the_error_for_an_unknown_id_names_similar_ones(
     agent: Agent, path: str, hint: str
 ) -> None:
     """404, as Consul answers; names of services and checks are often taken for ids."""

@@ -28,6 +28,18 @@ async def services(client: RegistryClient) -> Any:
     return (await client.request("GET", "/v1/agent/services")).json()
 
 
+async def test_the_default_check_of_a_sidecar_follows_it_after_a_restart(tmp_path: Path) -> None:
+    """The stored check names the address of the service, 127.0.0.1, as 0.5 has stored it."""
+    async with servers() as (server,):
+        settings = settings_for(server, data_dir=str(tmp_path), advertise="127.0.0.77")
+        async with running(settings) as app, RegistryClient([app.http_address]) as client:
+            await client.request("PUT", REGISTER, json=WEB)
+        async with running(settings) as app:
+            check = app.local.state.checks["service:web-1-sidecar-proxy:1"].definition
+            assert check.tcp == "127.0.0.1:21000"
+            assert app.local.host.addresses.aimed(check).tcp == "127.0.0.77:21000"
+
+
 async def test_a_sidecar_comes_and_goes_with_its_service() -> None:
     """It takes what is not said of it from the service, has two checks and a port of its own."""
     async with (

@@ -113,3 +113,9 @@ async def test_a_listener_that_has_gone_is_missed_if_no_check_would_notice(monke
         assert await missed() == ["plain"]
         await agent.maintenance(True)
         assert await missed() == []
+
+
+def test_the_remedy_names_the_address_to_register():
+    row = ServiceInstance(node="n", id="web-1", name="web", address="10.0.0.1/24", port=80)
+    found = addresses.address_problem(row, "10.0.0.1", (), lambda _: None)
+    assert "write only 10.0.0.1," in found.remedy

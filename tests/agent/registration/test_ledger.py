@@ -121,6 +121,31 @@ def test_the_first_output_and_a_new_reason_travel_at_once() -> None:
     assert see(world, "fine, in 3 ms", Status.PASSING) == []
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize(("served", "inherits"), [("web", True), ("other", False)])
+def test_a_sidecar_that_registers_itself_follows_its_instance(is_first, served, inherits) -> None:
+    """Also if it is restored first. The sidecar of another service learns nothing by the id."""
+    world = World()
+    proxy = {"DestinationServiceName": served, "DestinationServiceID": "web-1"}
+    proxy["Config"] = {"registered_by": "raftreg proxy"}
+    sidecar = {"Name": "web-1-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+
+    def put(body: dict) -> None:
+        world.local.put_service(service_definition(body, node="n1"), Source.API, 0.0)
+        world.sync()
+
+    if not is_first:
+        put({"Name": "web", "ID": "web-1", "Tags": ["a"]})
+    put(sidecar)
+    for tags, meta in ((("a",), {}), (("b",), {"version": "2"}), ((), {})):
+        put({"Name": "web", "ID": "web-1", "Tags": list(tags), "Meta": meta})
+        row = world.registry.catalog.service("n1", "web-1-sidecar-proxy")
+        assert (row.tags, row.meta) == ((tags, meta) if inherits else ((), {}))
+    for tag in ("traefik.enable=true", "edge.http.routers.a.rule=Path(`/`)", "urlprefix-/a"):
+        put({"Name": "web", "ID": "web-1", "Tags": [tag]})
+        assert not world.registry.catalog.service("n1", "web-1-sidecar-proxy").tags
+
+
 def test_the_output_for_a_new_target_is_not_held_back() -> None:
     world, check = World(), replace(ttl("c", "web"), notes=FOLLOWS_INSTANCE)
     addresses = InstanceAddresses(world.local, world.clock.monotonic)

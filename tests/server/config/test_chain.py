@@ -162,10 +162,10 @@ async def test_any_entry_of_the_chain_wakes_watchers(api: Running) -> None:
 
 
 async def test_mistakes(api: Running) -> None:
-    """Another datacenter, an unknown protocol or field."""
+    """An unknown protocol or field. An unknown datacenter is no mistake, as in Consul."""
     path = "/v1/discovery-chain/web"
-    status, _, _ = await api.ask("GET", f"{path}?compile-dc=dc9")
-    assert status == 500
+    chain = (await api.json("GET", f"{path}?compile-dc=dc9"))["Chain"]
+    assert (chain["Datacenter"], *chain["Targets"]) == ("dc9", "web.default.default.dc9")
     for body in ({"OverrideProtocol": "smoke"}, {"Override": 1}, {"OverrideConnectTimeout": "-1s"}):
         status, text, _ = await api.ask("POST", path, json=body)
         assert status == 400, text
