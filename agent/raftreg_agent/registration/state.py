@@ -11,6 +11,7 @@ import msgspec
 
 from raftreg.caches import KIB, memo
 from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
 from raftreg.model import (
@@ -24,7 +25,12 @@ from raftreg.model import (
 )
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import check_key, service_key
-from raftreg.schema.catalog.proxies import sidecar_id
+from raftreg.schema.catalog.proxies import (
+    inheriting,
+    registered_itself_for,
+    routes_plaintext,
+    sidecar_id,
+)
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.causes import TIMEOUT, UNKNOWN
@@ -61,7 +67,8 @@ class LocalService(msgspec.Struct, frozen=True):
     """An instance of this host.
 
     Attributes:
-        row: The row for the catalog. With `EnableTagOverride` it has the catalog's tags.
+        row: The row for the catalog. With `EnableTagOverride` it has the catalog's tags. A sidecar
+            that has registered itself has the present tags and metadata of its instance.
         registered: The row as it was registered.
         source: Origin of the registration.
         sidecar_of: Id of the instance whose registration contained this sidecar; "" for none. Both
@@ -244,7 +251,7 @@ class LocalState:
             Ids of checks that were removed.
         """
         registered = row = msgspec.structs.replace(definition.service, node=self.node.name)
-        before = self.services.get(row.id)
+        row, before = self._inherited(row), self.services.get(row.id)
         if before and row.enable_tag_override and row.tags == before.registered.tags:
             row = msgspec.structs.replace(row, tags=before.row.tags)
         self.services[row.id] = LocalService(row, registered, source, definition.sidecar_of)
@@ -288,10 +295,10 @@ class LocalState:
         """Register a check of the host or of one of its instances.
 
         Raises:
-            Rejected: The instance is unknown.
+            NotFound: The instance is unknown.
         """
         if check.service_id and check.service_id not in self.services:
-            raise Rejected(f'ServiceID "{check.service_id}" does not exist')
+            raise NotFound(f"ServiceID {quoted(check.service_id)} does not exist")
         self._put(check, source, now_s)
 
     def remove_check(self, check_id: str) -> bool:
@@ -336,10 +343,13 @@ class LocalState:
         """Set the status of a TTL check and restart its TTL. Return True if the status changed.
 
         Raises:
-            Rejected: There is no such check, or it is no TTL check.
+            NotFound: There is no such check.
+            Rejected: It is no TTL check.
         """
         check = self.checks.get(check_id)
-        if check is None or check.definition.ttl_s <= 0:
+        if check is None:
+            raise unknown_id("check", check_id)
+        if check.definition.ttl_s <= 0:
             raise Rejected(f'CheckID "{check_id}" does not have associated TTL')
         edge = check.machine.set_status(status, output and _clipped(output), now_s)
         return self._after_result(check, edge=edge, now_s=now_s)
@@ -445,8 +455,23 @@ class LocalState:
                 callback()
         return edge
 
+    def _inherited(self, row: ServiceInstance) -> ServiceInstance:
+        """Return a row, with the values of its instance if it has registered itself as sidecar."""
+        of = self.services.get(row.proxy.get("DestinationServiceID", ""))
+        if of is None or not registered_itself_for(row, of.row):
+            return row
+        tags = () if routes_plaintext(of.row.tags) else of.row.tags
+        return inheriting(row, msgspec.structs.replace(of.row, tags=tags))
+
     def _service_changed(self, service_id: str) -> None:
-        """Mark an instance and its checks, whose rows contain its name and tags."""
+        """Mark an instance, and the rows that repeat its tags: its checks and its sidecar."""
+        sidecar = service_id in self.services and self.services.get(sidecar_id(service_id))
+        if sidecar and registered_itself_for(sidecar.row, self.services[service_id].row):
+            row = self._inherited(sidecar.registered)
+            if row != sidecar.row:
+                self.services[row.id] = msgspec.structs.replace(sidecar, row=row)
+                self.causes.record(service_key(row.id))
+                self._service_changed(row.id)
         self._ledger.touch_service(service_id)
         for check_id in self._of_service.get(service_id, ()):
             self._changed(check_id)
@@ -488,6 +513,12 @@ class LocalState:
             type=check_type(definition),
             definition=_times(definition.interval_s, definition.timeout_s),
         )
+
+
+def unknown_id(kind: str, asked: str) -> NotFound:
+    """Return Consul's error for the id of a "service" or "check" that this host does not have."""
+    advice = f"Ensure that the {kind} ID is passed, not the {kind} name."
+    return NotFound(f"Unknown {kind} ID {quoted(asked)}. {advice}")
 
 
 def _clipped(note: str) -> str:
