@@ -11,6 +11,7 @@ from typing import Final
 from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, WrongPeer
 from raftreg.dataplane.outside_tls import outside_context, tls_failure
+from raftreg.dataplane.own_ports import connect_elsewhere, listeners_to_avoid
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.route import Target
@@ -90,7 +91,8 @@ async def connect(
         http2: The connection carries HTTP/2, which the TLS of an outside service must announce.
 
     Raises:
-        OSError: The connection or the TLS handshake failed, or took too long.
+        OSError: The connection or the TLS handshake failed, or took too long. Or the address
+            leads to a port of this proxy.
         RaftregError: There is no certificate, or the instance belongs to another service.
         ValueError: The address is not a valid host name.
     """
@@ -187,7 +189,11 @@ def lacks_room(error: OSError) -> bool:
 
 async def _connect(protocol: asyncio.Protocol, instance: Instance) -> None:
     try:
-        transport = await resolver.connect_protocol(protocol, instance.address, instance.port)
+        if listeners := listeners_to_avoid(instance):
+            opened, loop = await connect_elsewhere(instance, listeners), asyncio.get_running_loop()
+            transport, _ = await loop.create_connection(lambda: protocol, sock=opened)
+        else:
+            transport = await resolver.connect_protocol(protocol, instance.address, instance.port)
     except OSError as error:
         lacks_room(error)
         raise

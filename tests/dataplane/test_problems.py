@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from raftreg.dataplane import connections
+from raftreg.dataplane import connections, own_ports
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.mesh.proxy_config import ConfigRequest
@@ -102,6 +102,52 @@ async def test_a_sidecar_without_file_descriptors_says_so(monkeypatch):
             return any(fact in each.fact for each in env.agent.local.problems.all())
 
         await eventually(is_named)
+
+
+@pytest.mark.usefixtures("_hurried")
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_a_sidecar_does_not_connect_to_itself(monkeypatch, protocol):
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
+    async with environment() as env:
+        web, port = OwnSidecar(env, "web"), free_port()
+        await env.configure("service-defaults", "db", Protocol=protocol)
+        await env.register("db", Instance("db", port), Address="localhost")
+        web.ports = {"db": port}
+        await web.start()
+        cause = f"localhost leads to this proxy's own port 127.0.0.1:{port}"
+        if protocol == "http":
+            found = await web.call("db")
+            assert (found.status, found.reason, cause in found.body) == (
+                502,
+                "upstream-failed",
+                True,
+            )
+
+        async def is_named():
+            with contextlib.suppress(aiohttp.ClientError):
+                await web.call("db")
+            fact = f"web reports: Connecting to localhost:{port} keeps failing: {cause}."
+            return any(fact in each.fact for each in env.agent.local.problems.all())
+
+        await eventually(is_named)
+    assert not own_ports.OWN_PORTS[port]
+
+
+@pytest.mark.parametrize(
+    ("address", "listener", "is_own"),
+    [
+        ("127.1.0.2", "127.1.0.2", True),
+        ("127.1.0.2", "127.0.0.1", False),
+        ("127.1.0.2", "0.0.0.0", True),
+        ("0.0.0.0", "127.0.0.1", True),
+        ("::ffff:127.0.0.1", "127.0.0.1", True),
+        ("::1", "::", True),
+        ("::1", "0.0.0.0", False),
+        ("203.0.113.1", "0.0.0.0", False),
+    ],
+)
+def test_addresses_that_lead_to_a_listener(address, listener, is_own):
+    assert own_ports._leads_to(address, listener) is is_own
 
 
 @pytest.mark.usefixtures("_hurried")

@@ -11,6 +11,7 @@ from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import SocketHandler
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.own_ports import OWN_PORTS
 from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService, Place
 from raftreg.dataplane.sockets import bound, system_error
 from raftreg.mesh.proxy_config import ProxyConfig, exposed_at
@@ -113,10 +114,9 @@ class Ports:
             plain: The public port accepts connections without TLS too.
         """
         self._warn_of_clashes(needed, own)
-        for place, (use, listener) in list(self._open.items()):
+        for place, (use, _) in list(self._open.items()):
             if needed.get(place) != use:
-                listener.close()
-                del self._open[place]
+                self._close(place)
         self.failed = {
             place: problem
             for place, use in needed.items()
@@ -130,10 +130,9 @@ class Ports:
 
         Existing connections continue.
         """
-        for place, (use, listener) in list(self._open.items()):
+        for place, (use, _) in list(self._open.items()):
             if inbound != bool(use.upstream):
-                listener.close()
-                del self._open[place]
+                self._close(place)
 
     def shown(self) -> list[dict[str, object]]:
         """Return the open ports, for the admin port."""
@@ -147,6 +146,11 @@ class Ports:
             }
             for use, listener in self._open.values()
         ]
+
+    def _close(self, place: Place) -> None:
+        _, listener = self._open.pop(place)
+        listener.close()
+        OWN_PORTS[listener.port].pop(listener.address, None)
 
     def _warn_of_clashes(self, needed: Mapping[Place, Use], own: OwnService) -> None:
         """Warn once of each upstream that has the service's port."""
@@ -187,6 +191,7 @@ class Ports:
         listener = Listener(self._handler(use), self._tasks, self._identity if use.public else None)
         listener.open(listening)
         self._open[place] = use, listener
+        OWN_PORTS.setdefault(listener.port, {})[listener.address] = use.public
         what = {"upstream": use.upstream} if use.upstream else {"service": _clients(use)}
         _log.info("port_open", address=place[0], port=place[1], protocol=_protocol(use), **what)
         return ""
