@@ -31,6 +31,8 @@ def outside_context(tls: OutsideTls, *, http2: bool = False) -> ssl.SSLContext:
         )
         if http2:
             context.set_alpn_protocols(["h2"])
+        # Servers may ask for the certificate only for some paths. HTTP/2 forbids that (RFC 8740).
+        context.post_handshake_auth = bool(tls.cert_file) and not http2
         count = context.cert_store_stats()["x509"]
         _contexts.put(key, context, _CONTEXT_BYTES + _CERTIFICATE_BYTES * count)
     return context
