@@ -172,8 +172,9 @@ class Sidecar:
         self.checks: list[dict[str, str]] = []
 
     async def start(self) -> None:
-        """Register service and sidecar, and start the sidecar."""
-        await self.environment.serving(self.behind)
+        """Register service and sidecar; start the sidecar, and the service unless it has a port."""
+        if not self.behind.port:
+            await self.environment.serving(self.behind)
         await self.register()
         await self._run()
 

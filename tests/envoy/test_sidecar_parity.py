@@ -7,9 +7,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+import pytest_asyncio
 
-from tests.envoy.environment import Answer, Environment, Instance, Sidecar
+from tests.envoy.environment import SIDECARS, Answer, Environment, EnvoySidecar, Instance, Sidecar
+from tests.envoy.traffic import REQUESTS, RESPONSES, SERVICE
+from tests.envoy.wire import Exchange, Outcome, Server
 from tests.support.ports import free_port
+from tests.support.streams import stream_server
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -216,14 +220,21 @@ async def test_no_more_calls_than_allowed(caller: Sidecar, env: Environment, api
     assert instance.busy_max == 2
 
 
-async def test_calls_end_in_their_time(caller: Sidecar, env: Environment, api: str) -> None:
+@pytest.mark.parametrize(
+    ("caller", "limit"),
+    [("own", "Request"), ("envoy", "Request"), ("envoy", "Idle")],
+    indirect=["caller"],
+)
+async def test_calls_end_in_their_time(
+    caller: Sidecar, env: Environment, api: str, limit: str
+) -> None:
     """A service that does not answer is given up on."""
-    await http(env, api, Timeouts={"Request": "100ms"}, Retry={"RetriesMax": 0})
+    await http(env, api, Timeouts={limit: "100ms"}, Retry={"RetriesMax": 0})
     instance = await env.instance(api)
     instance.open.clear()
     found = await caller.call(api)
     instance.open.set()
-    assert found.status == 504
+    assert (found.status, found.reason) == (504, "deadline-exceeded")
 
 
 async def test_others_stand_in(caller: Sidecar, env: Environment, api: str) -> None:
@@ -256,7 +267,7 @@ async def test_faults_on_purpose(caller: Sidecar, env: Environment, api: str) ->
     faults = [
         {
             "Until": until_then,
-            "Abort": {"Status": 418},
+            "Abort": {"Status": 403},
             "Headers": {"x-abort": "1"},
             "Sources": [caller.service.upper()],
         },
@@ -266,7 +277,7 @@ async def test_faults_on_purpose(caller: Sidecar, env: Environment, api: str) ->
     await http(env, api, Faults=faults, Timeouts={"Request": "30s"})
     instance = await env.instance(api)
     found = await caller.call(api, x_abort="1")
-    assert (found.status, found.reason) == (418, "injected-fault")
+    assert (found.status, found.reason) == (403, "injected-fault")
     assert (await caller.call(api)).status == 200
     assert len(instance.asked) == 1
 
@@ -350,3 +361,50 @@ async def test_websockets_pass(caller: Sidecar, env: Environment, api: str) -> N
     async with env.http.ws_connect(f"http://127.0.0.1:{port}/") as socket:
         await socket.send_str("hello")
         assert await socket.receive_str() == f"{api}: hello"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def server(shared: dict[str, Sidecar]) -> Server:
+    """Run a server as `wire-plain`, and behind each kind of sidecar as `wire-KIND`."""
+    env, made = shared["own"].environment, Server()
+    made.port = await env.parts.enter_async_context(stream_server(made.serve))
+    off = {"Enabled": False}
+    for kind in ("plain", *SIDECARS):
+        await http(env, f"wire-{kind}", Breaker=off, Outlier=off, Retry={"RetriesMax": 0})
+    await env.register("wire-plain", Instance("wire-plain", made.port))
+    for kind, sidecar in SIDECARS.items():
+        callee = sidecar(env, f"wire-{kind}")
+        callee.behind.port = made.port
+        callee.checks = [{"TTL": "1h", "Status": "passing"}]
+        await callee.start()
+    return made
+
+
+@pytest.mark.parametrize("table", [REQUESTS, RESPONSES], ids=["requests", "responses"])
+@pytest.mark.parametrize("behind", ["plain", *SIDECARS])
+async def test_traffic(
+    caller: Sidecar, server: Server, behind: str, table: dict[str, Exchange]
+) -> None:
+    """Each row has its outcome, to an instance without a sidecar and through a second sidecar.
+
+    Sidecars of two kinds may give the outcome of either.
+    """
+    service = f"wire-{behind}"
+    port = await caller.reach(service)
+
+    async def is_ready() -> bool:
+        return await server.exchange(port, Exchange()) == Outcome() and (
+            behind == "plain" or "x-raftreg-source-datacenter" in map(str.lower, server.received)
+        )
+
+    await eventually(is_ready)
+    kinds = {"envoy" if isinstance(caller, EnvoySidecar) else "own", behind} - {"plain"}
+    wrong = {}
+    for name, row in table.items():
+        expected = {"own": row.outcome, "envoy": row.envoy or row.outcome}
+        found = await server.exchange(port, row)
+        changed = {key: SERVICE if it == service else it for key, it in found.changed.items()}
+        found = Outcome(found.status, found.reason, changed)
+        if found not in [expected[kind] for kind in kinds]:
+            wrong[name] = found
+    assert wrong == {}

@@ -36,6 +36,9 @@ from raftreg.mesh.settings import ServiceSettings
 from raftreg.schema.catalog.proxies import HTTP2
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec, outside_tls
 from raftreg_agent.mesh.xds.resources.messages import (
+    HEAD_KIB_MAX,
+    HEADERS_MAX,
+    HTTP1,
     INBOUND,
     Json,
     local,
@@ -58,6 +61,9 @@ _WHILE_ANY: Final = 10_000
 _IDLE_S: Final = 50.0
 #: Cluster whose addresses are looked up by DNS. `localhost` is 127.0.0.1 for nearly all services.
 BY_NAME: Final[Json] = {"type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED"}
+#: Like our sidecar, such a cluster connects to the first address that answers (RFC 8305), and keeps
+#: its connections when a lookup fails. It can have only one instance.
+_BY_ONE_NAME: Final[Json] = {"type": "LOGICAL_DNS", "dns_lookup_family": "ALL"}
 _MATCH: Final = "envoy.transport_socket_match"
 #: Replaces limits that Envoy has by default.
 _NO_LIMIT: Final = 1_000_000
@@ -89,7 +95,8 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
     }
     has_names = not all(is_address(each.address) for each in endpoints)
     if has_names:  # EDS accepts no names, but a DNS cluster looks them up
-        made |= {**BY_NAME, "load_assignment": assignment(spec)}
+        is_one = spec.has_outside and [each.weight > 0 for each in endpoints] == [True]
+        made |= {**(_BY_ONE_NAME if is_one else BY_NAME), "load_assignment": assignment(spec)}
     elif spec.has_outside:  # the instances must not arrive apart from their TLS
         made |= {"type": "STATIC", "load_assignment": assignment(spec)}
     else:
@@ -164,12 +171,17 @@ def http_options(protocol: str, *, outside: bool = False, counts_5xx: bool = Tru
     """
     if protocol == "tcp":
         return {}
-    version = "http2_protocol_options" if protocol in HTTP2 else "http_protocol_options"
+    is_http2 = protocol in HTTP2
+    version = {"http2_protocol_options": {}} if is_http2 else {"http_protocol_options": HTTP1}
     name = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
     options = typed(
         name,
-        explicit_http_config={version: {}},
-        common_http_protocol_options={"idle_timeout": span(_IDLE_S)},
+        explicit_http_config=version,
+        common_http_protocol_options={
+            "idle_timeout": span(_IDLE_S),
+            "max_headers_count": HEADERS_MAX,
+            "max_response_headers_kb": HEAD_KIB_MAX,
+        },
     )
     if not counts_5xx:
         unbegun = [

@@ -13,6 +13,7 @@ from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
 from raftreg.runtime.steps import Steps
+from raftreg.schema.catalog.proxies import HTTP2
 from raftreg_agent.mesh.xds.resources.access import (
     CLAIMS,
     connection_filter,
@@ -25,6 +26,9 @@ from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.faults import fault_filters
 from raftreg_agent.mesh.xds.resources.messages import (
     FILTERS,
+    HEAD_KIB_MAX,
+    HEADERS_MAX,
+    HTTP1,
     INBOUND,
     STRANGERS,
     Json,
@@ -47,9 +51,14 @@ from raftreg_agent.mesh.xds.resources.version_log import (
 )
 
 _NETWORK: Final = f"{FILTERS}.network"
-_ROUTER: Final[Json] = {
-    "name": "router",
-    "typed_config": typed(f"{FILTERS}.http.router.v3.Router"),
+#: Envoy has no upgrade to any protocol. As in our sidecar, offers of other versions of HTTP are
+#: ignored: requests there would pass unchecked.
+_UPGRADES: Final = ("websocket", "spdy/3.1", "tcp")
+_IGNORED_UPGRADES: Final = [{"prefix": each, "ignore_case": True} for each in ("h2", "http", "tls")]
+_OTHER_UPGRADE: Final[Json] = {
+    "name": "upgrade",
+    "string_match": {"safe_regex": {"regex": f"(?i){'|'.join(_UPGRADES)}"}},
+    "invert_match": True,
 }
 #: Responses of Envoy itself, by its response flags: reason and status as in our sidecar.
 _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
@@ -57,7 +66,7 @@ _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
     (("UH",), Reason.NO_INSTANCE, None),
     (("NR", "NC"), Reason.NO_ROUTE, None),
     (("FI",), Reason.FAULT, None),
-    (("UT",), Reason.DEADLINE, None),
+    (("UT", "SI"), Reason.DEADLINE, None),
     (("UF",), Reason.UPSTREAM_FAILED, 502),
     (("UC", "UR", "URX", "LR"), Reason.UPSTREAM_FAILED, 502),
 )
@@ -108,7 +117,11 @@ def outbound_listener(
         if log_path:
             own.append(version_filter())
             log += [version_log(log_path), blocked_log(log_path, name)]
-        filters = [_http(outbound(name), own, log, source)]
+        is_outside = all(target.outside for spec in specs for target, _ in spec.instances)
+        # Only Envoy's router can keep `X-Envoy-Original-Host` from the outside.
+        filters = [_http(outbound(name), name, own, log, source, adds_headers=not is_outside)]
+        if is_outside and upstream.protocol in HTTP2:  # servers refuse `:scheme: http` over TLS
+            filters[0]["typed_config"]["scheme_header_transformation"] = {"match_upstream": True}
     return {
         "name": outbound(name),
         "address": socket(upstream.address, upstream.port),
@@ -135,10 +148,9 @@ def inbound_listener(
     else:
         own = [peer_filter(), rate_limit_filter()]
         log = access_log("inbound", inbound.service) if config.access_log else []
-        filters = [
-            _http(INBOUND, [*intentions_filters(inbound=True), *own], [*log, *remote], source)
-        ]
-        strange = [_http(INBOUND, [plaintext_filter(), *own], log, source, counted=STRANGERS)]
+        http = partial(_http, INBOUND, inbound.service, source=source)
+        filters = [http([*intentions_filters(inbound=True), *own], [*log, *remote])]
+        strange = [http([plaintext_filter(), *own], log, counted=STRANGERS)]
     chains: list[Json] = [
         {"filters": filters, "transport_socket": from_services(source, config.callers)}
     ]
@@ -176,20 +188,20 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
         for each in inbound.exposed
         if each.port == port
     ]
-    manager = typed(
-        f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
+    manager = _manager(
+        inbound.service,
         stat_prefix=name,
         route_config={
             "virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}],
             "request_headers_to_remove": list(CLAIMS),
         },
-        http_filters=[_ROUTER],
+        http_filters=[_router()],
     )
     return {
         "name": name,
         "address": socket(inbound.address, port),
         "traffic_direction": "INBOUND",
-        "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
+        "filter_chains": [{"filters": [manager]}],
     }
 
 
@@ -206,33 +218,74 @@ def _tcp(cluster: str, idle_s: float, log: Sequence[Json] = ()) -> Json:
 
 
 def _http(
-    name: str, filters: Sequence[Json], log: Sequence[Json], source: Json, counted: str = ""
+    name: str,
+    service: str,
+    filters: Sequence[Json],
+    log: Sequence[Json],
+    source: Json,
+    counted: str = "",
+    *,
+    adds_headers: bool = True,
 ) -> Json:
     """Return the filter that handles HTTP requests.
 
     Args:
         name: Name of the routes.
+        service: Service that is called.
         filters: Filters to apply before routing.
         log: Access log; empty for none.
         source: Source of routes.
         counted: Prefix of metrics; "" for `name`.
+        adds_headers: Whether the router adds its `X-Envoy-*` headers.
     """
-    manager = typed(
-        f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
+    return _manager(
+        service,
+        inbound=name == INBOUND,
         stat_prefix=counted or name,
         rds={"route_config_name": name, "config_source": source},
-        http_filters=[*filters, _ROUTER],
-        server_header_transformation="PASS_THROUGH",
-        upgrade_configs=[{"upgrade_type": "websocket"}],
-        local_reply_config={
-            "mappers": [
-                _denied(inbound=name == INBOUND),
-                *(_reply(*each, inbound=name == INBOUND) for each in _LOCAL_REPLIES),
-            ]
-        },
+        http_filters=[*filters, _router(adds_headers=adds_headers)],
         access_log=list(log),
     )
+
+
+def _manager(service: str, *, inbound: bool = False, **fields: object) -> Json:
+    """Return an HTTP filter with these fields, which accepts the requests that our sidecar does."""
+    manager = typed(
+        f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
+        http_protocol_options={
+            **HTTP1,
+            "accept_http_10": True,
+            "default_host_for_http_10": service,
+            "allow_custom_methods": True,
+            "ignore_http_11_upgrade": _IGNORED_UPGRADES,
+        },
+        max_request_headers_kb=HEAD_KIB_MAX,
+        common_http_protocol_options={"max_headers_count": HEADERS_MAX},
+        server_header_transformation="PASS_THROUGH",
+        upgrade_configs=[{"upgrade_type": each} for each in _UPGRADES],
+        local_reply_config={"mappers": _mappers(inbound=inbound)},
+        **fields,
+    )
     return {"name": "http", "typed_config": manager}
+
+
+def _router(*, adds_headers: bool = True) -> Json:
+    config = typed(f"{FILTERS}.http.router.v3.Router", suppress_envoy_headers=not adds_headers)
+    return {"name": "router", "typed_config": config}
+
+
+def _mappers(*, inbound: bool) -> list[Json]:
+    """Give each response of Envoy itself a reason. The first mapper that matches applies."""
+    return [
+        _refused({"name": ":method", "string_match": {"exact": "CONNECT"}}, 405),
+        *(_reply(*each, inbound=inbound) for each in _LOCAL_REPLIES),
+        {"filter": with_status(399, "LE")},  # repeats the status of a service that did not upgrade
+        _refused(_OTHER_UPGRADE, 400),
+        _denied(inbound=inbound),
+        _reason(with_status(499, "LE"), Reason.BAD_REQUEST),
+        _reason(with_status(501), Reason.BAD_REQUEST),
+        _reason(with_status(500, "GE"), Reason.UPSTREAM_FAILED),
+    ]
 
 
 def _reply(flags: Sequence[str], reason: Reason, status: int | None, *, inbound: bool) -> Json:
@@ -249,12 +302,19 @@ def _reply(flags: Sequence[str], reason: Reason, status: int | None, *, inbound:
 
 
 def _reason(found: Json, reason: Reason) -> Json:
-    header = {"header": {"key": "x-raftreg-reason", "value": reason.value}}
-    return {"filter": found, "headers_to_add": [header]}
+    """Return a mapper that adds a reason, unless a filter has given one."""
+    header = {"key": "x-raftreg-reason", "value": reason.value}
+    added = {"header": header, "append_action": "ADD_IF_ABSENT"}
+    return {"filter": found, "headers_to_add": [added]}
+
+
+def _refused(header: Json, status: int) -> Json:
+    mapper = _reason({"header_filter": {"header": header}}, Reason.BAD_REQUEST)
+    return {**mapper, "status_code": status}
 
 
 def _denied(*, inbound: bool) -> Json:
-    """Add the reason to a 403 of Envoy itself, which only intentions cause."""
+    """Add the reason to the other 403s of Envoy itself, which only intentions cause."""
     mapper = _reason(with_status(403), Reason.DENIED)
     if inbound:
         mapper["headers_to_add"].append(_NOT_PASSED_ON)

@@ -59,6 +59,25 @@ def typed(name: str, /, **fields: Any) -> Json:
     return {"@type": _TYPES + name, **fields}
 
 
+#: Limits on the head of a message, as in our sidecar. Envoy adds more headers on the way.
+HEAD_KIB_MAX: Final = 64
+HEADERS_MAX: Final = 110
+_CASE: Final = "envoy.extensions.http.header_formatters.preserve_case.v3"
+#: Options of HTTP/1, in both directions. By default Envoy drops trailers, the case of header names
+#: and the phrase of a status.
+HTTP1: Final[Json] = {
+    "enable_trailers": True,
+    "header_key_format": {
+        "stateful_formatter": {
+            "name": "preserve_case",
+            "typed_config": typed(
+                f"{_CASE}.PreserveCaseFormatterConfig", forward_reason_phrase=True
+            ),
+        }
+    },
+}
+
+
 def digest(value: object) -> str:
     """Return a short text that changes with a value."""
     return hashlib.sha256(_encode(value)).hexdigest()[:16]
@@ -94,10 +113,10 @@ def outbound(upstream: str) -> str:
     return f"outbound/{upstream}"
 
 
-def with_status(status: int) -> Json:
-    """Return the filter of logs and local replies that selects responses with a status."""
+def with_status(status: int, comparison: str = "EQ") -> Json:
+    """Return the filter of logs and local replies that selects responses by their status."""
     value = {"default_value": status, "runtime_key": f"raftreg.status_{status}"}
-    return {"status_code_filter": {"comparison": {"op": "EQ", "value": value}}}
+    return {"status_code_filter": {"comparison": {"op": comparison, "value": value}}}
 
 
 def probes(state: str) -> list[Json]:

@@ -19,6 +19,16 @@ from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, digest, typ
 
 #: Envoy has no roots of its own. It runs on the agent's host.
 SYSTEM_ROOTS: Final = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
+#: Envoy's defaults lack some algorithms that OpenSSL offers for our sidecar.
+_TLS_PARAMS: Final[Json] = {
+    "tls_maximum_protocol_version": "TLSv1_3",
+    "ecdh_curves": ["X25519MLKEM768", "X25519", "P-256", "P-384", "P-521"],
+    "cipher_suites": ["ECDHE+AESGCM", "ECDHE+CHACHA20", "ECDHE-RSA-AES128-SHA256"],
+    "signature_algorithms": [
+        *("ecdsa_secp256r1_sha256", "ecdsa_secp384r1_sha384", "ecdsa_secp521r1_sha512", "ed25519"),
+        *(f"rsa_{kind}_sha{bits}" for kind in ("pss_rsae", "pkcs1") for bits in (256, 384, 512)),
+    ],
+}
 
 
 class FileVersion(NamedTuple):
@@ -52,7 +62,7 @@ def with_tls(
         name = digest((cluster, target.id, [files.get(path) for path in files_of(tls)]))
         own = [_trusted(name, tls, files.get(tls.ca_file))]
         context: Json = {
-            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+            "tls_params": _TLS_PARAMS,
             "validation_context_sds_secret_config": {"name": own[0]["name"], "sds_config": source},
         }
         if tls.cert_file:
@@ -64,6 +74,7 @@ def with_tls(
             "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
             common_tls_context=context,
             sni="" if is_address(tls.name) else tls.name,
+            allow_renegotiation=bool(tls.cert_file),  # how TLS 1.2 asks for a certificate later
         )
         transport = {"name": "tls", "typed_config": message}
         matches.append({"name": name, "match": tls_match(target), "transport_socket": transport})
@@ -106,11 +117,11 @@ def header_filters() -> list[Json]:
     ]
     mutation = f"{FILTERS}.http.header_mutation.v3.HeaderMutation"
     codec = f"{FILTERS}.http.upstream_codec.v3.UpstreamCodec"
+    # The breaker knows a service's response by this header, which the router may not add here.
+    timed = {"key": "x-envoy-upstream-service-time", "value": "%DURATION%"}
+    changes = {"request_mutations": removed, "response_mutations": [{"append": {"header": timed}}]}
     return [
-        {
-            "name": "outside",
-            "typed_config": typed(mutation, mutations={"request_mutations": removed}),
-        },
+        {"name": "outside", "typed_config": typed(mutation, mutations=changes)},
         {"name": "codec", "typed_config": typed(codec)},
     ]
 
