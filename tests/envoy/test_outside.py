@@ -96,16 +96,39 @@ class Outside:
         self.ca = trustme.CA()
         self.ca_file = str(folder / "ca.pem")
         self.ca.cert_pem.write_to_path(self.ca_file)
+        self.folder = folder
+
+    def client_files(self) -> dict[str, str]:
+        """Write a client certificate, and return the fields of an entry that name it."""
+        leaf, cert, key = self.ca.issue_cert("shop.example"), self.folder / "c", self.folder / "k"
+        leaf.cert_chain_pems[0].write_to_path(cert)
+        leaf.private_key_pem.write_to_path(key)
+        return {"CertFile": str(cert), "KeyFile": str(key)}
+
+    def context(self, name: str = NAME) -> ssl.SSLContext:
+        """Return the context of a server with a certificate for a name."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.ca.issue_cert(name).configure_cert(context)
+        self.ca.configure_trust(context)
+        return context
+
+    async def add_port(
+        self, service: str, port: int, address: str = "127.0.0.1", **fields: Any
+    ) -> None:
+        """List and register a server that runs already, and whose first failure counts."""
+        api, off = Api(service), {"Enabled": False}
+        api.port = port
+        await http(self.env, service, Breaker=off, Outlier=off, Retry={"RetriesMax": 0})
+        await self.list(service, **fields)
+        await self.register(api, address)
 
     async def start(self, service: str, name: str = NAME, *, mutual: bool = False) -> Api:
         """Start a server with a certificate for a name; "": without TLS."""
         api, context = Api(service), None
         if name:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            self.ca.issue_cert(name).configure_cert(context)
+            context = self.context(name)
             context.sni_callback = lambda _, sent, __: api.server_names.append(sent)
             if mutual:
-                self.ca.configure_trust(context)
                 context.verify_mode = ssl.CERT_REQUIRED
         api.port = await self.env.parts.enter_async_context(stream_server(api.serve, tls=context))
         return api
@@ -200,11 +223,8 @@ async def test_system_roots(
     await gets(caller, api, 200)
 
 
-async def test_client_certificate(caller: Sidecar, out: Outside, api: str, tmp_path: Path) -> None:
-    leaf, files = out.ca.issue_cert("shop.example"), [tmp_path / "c.pem", tmp_path / "k.pem"]
-    leaf.cert_chain_pems[0].write_to_path(files[0])
-    leaf.private_key_pem.write_to_path(files[1])
-    await out.add(api, CertFile=str(files[0]), KeyFile=str(files[1]))
+async def test_client_certificate(caller: Sidecar, out: Outside, api: str) -> None:
+    await out.add(api, **out.client_files())
     server = await out.start(api, mutual=True)
     await out.register(server)
     await eventually(lambda: reaches(caller, server))
@@ -257,10 +277,11 @@ async def test_entry_without_a_name_to_verify(caller: Sidecar, out: Outside, api
     assert not server.heads
 
 
-async def test_critical_check(caller: Sidecar, out: Outside, api: str) -> None:
+@pytest.mark.parametrize("address", ["127.0.0.1", "localhost"])
+async def test_critical_check(caller: Sidecar, out: Outside, api: str, address: str) -> None:
     await out.add(api)
     server = await out.start(api)
-    await out.register(server, status="critical")
+    await out.register(server, address, status="critical")
     await eventually(lambda: reaches(caller, server))
 
 
@@ -313,7 +334,7 @@ async def test_failover(caller: Sidecar, out: Outside, api: str) -> None:
     await gets(caller, api, 200, by=spare.name)
     assert first.heads[-1]["host"] == f"{NAME}:{first.port}"
     assert spare.heads[-1]["host"] == f"spare.example:{spare.port}"
-    assert {*filter(stays_inside, spare.heads[-1])} <= {"x-envoy-original-host"}
+    assert not any(map(stays_inside, spare.heads[-1]))
     source = {"Name": "*", "Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/"}}]}
     await out.env.configure("service-intentions", spare.name, Sources=[source])
     await gets(caller, api, 200, by=api)
