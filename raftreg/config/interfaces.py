@@ -3,11 +3,11 @@
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raftreg.config.addresses import is_address, is_loopback
+from raftreg.config.addresses import is_address, is_loopback, is_wildcard, reachable
 
 #: Time limit for resolving all names of servers. The agent may be the resolver of its own host.
 RESOLVE_S_MAX: Final = 2.0
@@ -146,3 +146,17 @@ def source_for(address: str) -> str:
             return str(probe.getsockname()[0])
     except OSError:
         return ""
+
+
+def leads_to(address: str, listener: str) -> bool:
+    """Return whether a connection to an IP address arrives at a listener of this host."""
+    ip = ip_address(address)
+    address = reachable(str((isinstance(ip, IPv6Address) and ip.ipv4_mapped) or ip))
+    if not is_wildcard(listener) or (":" in address) != (":" in listener):
+        return address == listener
+    try:  # quick, but some hosts let sockets bind to any address
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            probe.bind((address, 0))
+    except OSError:
+        return False
+    return is_loopback(address) or any(it.address == address for it in addresses())

@@ -1,12 +1,10 @@
 """Keeps a proxy from connecting to its own ports: each such connection would start the next one."""
 
 import socket
-from ipaddress import IPv6Address, ip_address
 from typing import Final
 
-from raftreg.config import interfaces
-from raftreg.config.addresses import is_loopback, is_wildcard, join_host_port, reachable
-from raftreg.dataplane.sockets import reserve
+from raftreg.config.addresses import join_host_port
+from raftreg.config.interfaces import leads_to
 from raftreg.mesh.types import Instance
 from raftreg.problems.work import note
 from raftreg.runtime import resolver
@@ -30,7 +28,7 @@ async def connect_elsewhere(instance: Instance, listeners: list[str]) -> socket.
     avoided: list[str] = []
 
     def new_socket(row: resolver.Row) -> socket.socket:
-        if any(_leads_to(row[4][0], each) for each in listeners):
+        if any(leads_to(row[4][0], each) for each in listeners):
             avoided.append(join_host_port(*row[4][:2]))
             raise ConnectionRefusedError
         return socket.socket(*row[:3])
@@ -43,15 +41,3 @@ async def connect_elsewhere(instance: Instance, listeners: list[str]) -> socket.
     cause = f"{instance.address} leads to this proxy's own port {avoided[0]}"
     note(f"Connecting to {join_host_port(instance.address, instance.port)}", cause)
     raise OSError(f"{cause}; check the hosts file and the instance's address")
-
-
-def _leads_to(address: str, listener: str) -> bool:
-    ip = ip_address(address)
-    address = reachable(str((isinstance(ip, IPv6Address) and ip.ipv4_mapped) or ip))
-    if not is_wildcard(listener) or (":" in address) != (":" in listener):
-        return address == listener
-    try:
-        reserve(address, 0).close()  # quick, but some hosts let sockets bind to any address
-    except OSError:
-        return False
-    return is_loopback(address) or any(it.address == address for it in interfaces.addresses())

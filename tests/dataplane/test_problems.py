@@ -147,7 +147,7 @@ async def test_a_sidecar_does_not_connect_to_itself(monkeypatch, protocol):
     ],
 )
 def test_addresses_that_lead_to_a_listener(address, listener, is_own):
-    assert own_ports._leads_to(address, listener) is is_own
+    assert own_ports.leads_to(address, listener) is is_own
 
 
 @pytest.mark.usefixtures("_hurried")

@@ -172,7 +172,7 @@ REQUESTS = {
     "WebDAV": sends("PROPFIND / HTTP/1.1", HOST),
     "QUERY": sends("QUERY / HTTP/1.1", HOST, FORM, "Content-Length: 3", body="a=1"),
     "method of a cache": sends("BAN / HTTP/1.1", HOST),
-    "method in lower case": sends("get / HTTP/1.1", HOST, gets=REFUSED, envoy=PASSES),
+    "method in lower case": sends("get / HTTP/1.1", HOST, gets=REFUSED),
     "CONNECT": sends("CONNECT api:80 HTTP/1.1", "Host: api:80", gets=Outcome(405, "bad-request")),
     "empty line first": sends("", GET, HOST),
     "path that is not normal": sends("GET //a/../b%2Fc;d=1 HTTP/1.1", HOST),

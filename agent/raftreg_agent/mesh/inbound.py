@@ -5,7 +5,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.config.addresses import is_address
 from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
@@ -49,11 +48,10 @@ def inbound_of(
         return None
     config: Mapping[str, Any] = proxy.get("Config") or {}
     bind_port = config.get("bind_port")
-    own_address = sidecar.address if is_address(sidecar.address) else node.address
     found = InboundBody(
         service=service,
         protocol=proxy_protocol(text_of(config, "protocol").lower() or entries.protocol(service)),
-        address=text_of(config, "bind_address") or own_address,
+        address=text_of(config, "bind_address") or sidecar.address or node.address,
         port=bind_port if isinstance(bind_port, int) and bind_port else sidecar.port,
         local_address=proxy.get("LocalServiceAddress") or LOCAL_ADDRESS,
         local_port=local_port,

@@ -328,19 +328,6 @@ def test_what_a_sidecar_lets_in(mesh: Mesh) -> None:
     assert (inbound.protocol, inbound.local_port, inbound.plain) == ("grpc", 8081, True)
 
 
-def test_a_sidecar_with_a_host_name_listens_at_the_address_of_its_host(mesh: Mesh) -> None:
-    """It inherits the name from its service, and no proxy can bind to a name."""
-    proxy = {"DestinationServiceName": "api", "LocalServicePort": 7000}
-    found = [
-        mesh.config(
-            service="api", sidecar=sidecar_of(instance(), proxy=proxy, address=each)
-        ).inbound
-        for each in ("api.example.test", "")
-    ]
-    assert found[0] is not None
-    assert found[0] == found[1]
-
-
 def test_a_registration_may_say_more(mesh: Mesh) -> None:
     """Listen address, protocol, and address of the service."""
     row = instance()

@@ -20,6 +20,7 @@ from raftreg_agent.mesh.certificates import Roots
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.xds.outside_files import file_versions
+from raftreg_agent.mesh.xds.own_ports import Places, looping, without
 from raftreg_agent.mesh.xds.refusal import refusal_reason
 from raftreg_agent.mesh.xds.resources.build import Resources, resources
 from raftreg_agent.mesh.xds.resources.messages import SOURCE
@@ -30,7 +31,7 @@ from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryRespo
 
 FOLLOW_S: Final = 60.0
 RETRY_S: Final = 1.0
-#: Interval at which the files for the TLS of outside services are checked for changes.
+#: Interval at which the files for the TLS of outside services, and names, are checked for changes.
 FILES_S: Final = 2.0
 #: A session without requests for this time ends: a live Envoy sends one after each response.
 GONE_S: Final = 30.0
@@ -91,6 +92,7 @@ class EnvoySession:
         self._leaf: LeafJson | None = None
         self._roots: Roots | None = None
         self._files: FileVersions = {}
+        self._loops: Places = frozenset()
         self._resources: Resources | None = None
         self._order = UpdateOrder()
         self._revocations = Revocations()
@@ -171,7 +173,7 @@ class EnvoySession:
     async def run(self) -> None:
         """Follow configuration and certificates until Envoy sends no more requests."""
         async with asyncio.TaskGroup() as tasks:
-            turns = (self._next_config, self._next_leaf, self._next_roots, self._next_files)
+            turns = (self._next_config, self._next_leaf, self._next_roots, self._next_of_host)
             following = [tasks.create_task(self._follow(turn)) for turn in turns]
             await self._wait_for_silence()
             for each in following:
@@ -244,9 +246,12 @@ class EnvoySession:
         self._roots = await self._local.certificates.roots(before, FOLLOW_S)
         return self._roots.index != before
 
-    async def _next_files(self) -> bool:
+    async def _next_of_host(self) -> bool:
         await asyncio.sleep(FILES_S)
-        return await file_versions(self._config) != self._files
+        if self._config is None:
+            return False
+        loops = await looping(with_ports(self._config, self._upstreams), self._loops)
+        return loops != self._loops or await file_versions(self._config) != self._files
 
     # -- resources -----------------------------------------------------------------------------
 
@@ -262,6 +267,8 @@ class EnvoySession:
         try:
             self._files = await file_versions(config)
             config = with_ports(config, self._upstreams)
+            self._loops = await looping(config, self._loops)
+            config = without(config, self._loops)
             wall_s, secrets = self._local.wall(), self._secrets()
             self._revocations.observe(config, secrets.roots if secrets else "")
             steps = resources(

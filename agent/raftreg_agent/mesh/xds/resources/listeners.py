@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from raftreg.config.addresses import is_address, is_loopback
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, exposed_at
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
@@ -156,7 +157,7 @@ def inbound_listener(
     ]
     made: Json = {
         "name": INBOUND,
-        "address": socket(inbound.address, inbound.port),
+        "address": socket(_bound(inbound.address), inbound.port),
         "traffic_direction": "INBOUND",
         "socket_options": probes("STATE_LISTENING"),
     }
@@ -199,10 +200,15 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
     )
     return {
         "name": name,
-        "address": socket(inbound.address, port),
+        "address": socket(_bound(inbound.address), port),
         "traffic_direction": "INBOUND",
         "filter_chains": [{"filters": [manager]}],
     }
+
+
+def _bound(host: str) -> str:
+    """Return the address to listen at. Envoy can't bind to a name, which may be any interface's."""
+    return host if is_address(host) else "127.0.0.1" if is_loopback(host) else "0.0.0.0"
 
 
 def _tcp(cluster: str, idle_s: float, log: Sequence[Json] = ()) -> Json:

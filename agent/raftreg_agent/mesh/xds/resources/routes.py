@@ -55,6 +55,14 @@ _WHOLE: Final = 1_000_000
 _METHODS: Final = frozenset(
     {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"}
 )
+#: Some frameworks read `delete` as DELETE, which would pass a permission that denies DELETE.
+_BAD_METHOD: Final[Json] = {
+    "match": {
+        "prefix": "/",
+        "headers": [{"name": ":method", "string_match": {"safe_regex": {"regex": ".*[^A-Z-].*"}}}],
+    },
+    "direct_response": {"status": 400},
+}
 
 
 def outbound_routes(
@@ -153,7 +161,7 @@ def _for_upgrades(route: Json) -> Json:
 
 
 def _route_table(name: str, routes: Sequence[Json], filters: Mapping[str, Json]) -> Json:
-    host: Json = {"name": name, "domains": ["*"], "routes": list(routes)}
+    host: Json = {"name": name, "domains": ["*"], "routes": [_BAD_METHOD, *routes]}
     if filters:
         host["typed_per_filter_config"] = dict(filters)
     return {"name": name, "virtual_hosts": [host]}
