@@ -1,4 +1,4 @@
-"""An Envoy whose own addresses are given by name."""
+"""An Envoy that is called at its own port, runs elsewhere, or has a name as its address."""
 
 import pytest
 
@@ -20,6 +20,15 @@ async def test_envoy_does_not_connect_to_itself(monkeypatch, address):
         found = await web.call("db")
         assert (found.status, found.reason) == (503, "no-healthy-instance")
         fact = f"{address} leads to an own port of the Envoy of web"
+        await eventually(lambda: any(fact in it.fact for it in env.agent.local.problems.all()))
+
+
+async def test_an_envoy_in_another_network_namespace_is_a_problem(monkeypatch):
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
+    monkeypatch.setattr("raftreg_agent.mesh.xds.routes.is_loopback_ip", lambda _: False)
+    async with environment() as env:
+        await EnvoySidecar(env, "web").start()
+        fact = "the Envoy of web keeps failing: it asks from 127.0.0.1, but must run in"
         await eventually(lambda: any(fact in it.fact for it in env.agent.local.problems.all()))
 
 

@@ -16,6 +16,7 @@ from raftreg.http.access.authorizer import Token, admit_by, token_of
 from raftreg.http.request_body import read_body
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
+from raftreg.problems.work import note
 from raftreg.schema.fields import name_of
 from raftreg_agent.api.common import Handler
 from raftreg_agent.local import LocalAgent
@@ -67,12 +68,14 @@ def discovery_handler(configs: ProxyConfigService, local: LocalAgent) -> Handler
     async def discover(request: web.Request) -> web.Response:
         """Return newer resources of one kind, or 304 after the wait."""
         kind = _KINDS[request.path.rpartition(":")[2]]
-        if kind is Kind.SECRET and not is_loopback_ip(request.remote or ""):
-            raise Forbidden("certificates are only sent to this host")
         node, wanted = _decode(kind, await read_body(request))
         if node.token and not token_of(request).secret:  # a header has the renewed token
             await admit_by(request, Token(node.token, "envoy"))
         caller = ProxyCaller(request, node.config_request.service)
+        if kind is Kind.SECRET and not is_loopback_ip(request.remote or ""):
+            cause = f"it asks from {request.remote}, but must run in this agent's network namespace"
+            note(f"Sending certificates to the Envoy of {node.config_request.service}", cause)
+            raise Forbidden("certificates are only sent to this host")
         found = await sessions.answer(node, wanted, WAIT_S, caller)
         if found is None:
             return web.Response(status=304)
