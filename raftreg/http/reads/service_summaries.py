@@ -8,6 +8,7 @@ import msgspec
 from raftreg.core import reads
 from raftreg.core.catalog import sidecars
 from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
@@ -29,7 +30,8 @@ class ServiceSummaryJson(TypedDict):
 
     `Kind` is empty, or that of a proxy or gateway, such as `connect-proxy`. `Status` is the best
     one of its instances, `Meta` has all values by key. With `?sidecars`, `Sidecars` is the number
-    of instances that have one.
+    of instances that have one. `Maintenance` counts the critical instances that are in
+    maintenance, if there are any.
     """
 
     Name: str
@@ -41,11 +43,12 @@ class ServiceSummaryJson(TypedDict):
     Passing: int
     Warning: int
     Critical: int
+    Maintenance: NotRequired[int]
     Sidecars: NotRequired[int]
     Instances: NotRequired[list[HealthEntryJson]]
 
 
-SUMMARY: Final = fields_of(ServiceSummaryJson, Instances=None, Sidecars=None)
+SUMMARY: Final = fields_of(ServiceSummaryJson, Instances=None, Maintenance=None, Sidecars=None)
 
 
 class Selection(msgspec.Struct, frozen=True):
@@ -130,9 +133,15 @@ def summary(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
         "Warning": counts[Status.WARNING],
         "Critical": counts[Status.CRITICAL],
     }
+    if counts[Status.CRITICAL] and (paused := sum(map(_is_in_maintenance, entries))):
+        found["Maintenance"] = paused
     if paired := [entry.sidecar for entry in entries if isinstance(entry, sidecars.SidecarEntry)]:
         found["Sidecars"] = sum(map(bool, paired))
     return found
+
+
+def _is_in_maintenance(entry: ServiceEntry) -> bool:
+    return entry.status is Status.CRITICAL and any(is_maintenance(c.check_id) for c in entry.checks)
 
 
 def _meta(metas: Iterable[dict[str, str]]) -> dict[str, list[str]]:

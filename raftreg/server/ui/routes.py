@@ -78,10 +78,11 @@ class TopologyJson(TypedDict):
 
 
 class TokenNameJson(TypedDict):
-    """A token, with its description as its name."""
+    """A token, with its description as its name, and its remaining time if it expires."""
 
     AccessorID: str
     Name: str
+    ExpiresInSeconds: NotRequired[float]
 
 
 class CallerJson(TypedDict):
@@ -115,7 +116,12 @@ class UserInterface(Endpoints):
                 found["IsTokenKnown"] = False
             else:
                 if (own := access.principal) is not None and not own.is_anonymous:
-                    found["Token"] = TokenNameJson(AccessorID=own.accessor, Name=own.description)
+                    name = TokenNameJson(AccessorID=own.accessor, Name=own.description)
+                    found["Token"] = name
+                    row = self._context.machine.state.acl.tokens.get(own.accessor)
+                    if row and row.expires_ms:
+                        left_s = row.expires_ms / 1000 - self._context.clock.wall()
+                        name["ExpiresInSeconds"] = max(round(left_s, 3), 0.0)
         return Reply(dumps(found))
 
     @route(

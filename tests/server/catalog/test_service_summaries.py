@@ -162,3 +162,14 @@ def test_kept_summaries_are_those_of_now(steps: list[tuple[str, str, Any]]) -> N
         for summaries, chosen in zip(kept, (EVERYTHING, selection), strict=True):
             fresh = list(filter(None, Summaries(chosen, rendered).find(catalog)))
             assert list(filter(None, summaries.find(catalog))) == fresh
+
+
+async def test_instances_in_maintenance_are_counted(api: Running) -> None:
+    """They are critical too, as in Consul."""
+    for node in ("n1", "n2", "n3"):
+        await _instance(api, "web", node, "critical")
+    assert "Maintenance" not in (await api.json("GET", PATH))["Services"][0]
+    await api.register("n1", Checks=[{"CheckID": "_node_maintenance"}])
+    await api.register("n2", Checks=[{"CheckID": "_service_maintenance:web", "ServiceID": "web"}])
+    (row,) = (await api.json("GET", PATH))["Services"]
+    assert (row["Critical"], row["Maintenance"]) == (3, 2)
