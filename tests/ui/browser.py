@@ -31,7 +31,7 @@ _FLAGS = (
 )
 _ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 #: Keys that are no characters: https://www.w3.org/TR/webdriver2/#keyboard-actions
-TAB, ENTER = "\ue004", "\ue007"
+TAB, ENTER, ESCAPE = "\ue004", "\ue007", "\ue00c"
 #: Delays the responses of `fetch`: most by a few milliseconds, some by up to 0.3 s. The n-th
 #: request for a path gets the same delay in each run with a seed, whatever the order of requests.
 _DELAYS = """((seed, send, counts) => {
@@ -196,6 +196,29 @@ class Browser:
         async with asyncio.timeout(60):
             while await self.js("document.activeElement.textContent.trim()") != text:
                 await self.type(TAB)
+
+    async def press(self, text: str) -> None:
+        """Press a button or link of the view by keyboard, as soon as it is there."""
+        await self.shows(text, "main")
+        await self.focus(text)
+        await self.type(ENTER)
+
+    async def go(self, place: str) -> None:
+        """Go to a place in the page, and wait until the old view is gone."""
+        await self.js("window.old = document.querySelector('main .top')")
+        await self.js("location.hash = arguments[0]", f"#/{place}")
+        while await self.js("old.isConnected"):  # noqa: ASYNC110 - in the browser
+            await asyncio.sleep(0.02)
+
+    @asynccontextmanager
+    async def offline(self) -> AsyncIterator[None]:
+        """Cut the browser's network."""
+        free = {"latency": 0, "download_throughput": -1, "upload_throughput": -1}
+        await self.send("chromium/network_conditions", network_conditions={"offline": True, **free})
+        try:
+            yield
+        finally:
+            await self.send("chromium/network_conditions", "DELETE")
 
     async def errors(self) -> list[str]:
         """Return and forget the errors of the page's console.

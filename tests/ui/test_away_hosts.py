@@ -20,3 +20,8 @@ async def test_hosts_outside_the_catalog_are_counted(api, browser):
     await browser.shows("1 node missing", "h1")
     await browser.until(lambda text: "in maintenance" in text and MARKUP in text, "tbody")
     assert await browser.js("document.querySelector('main img')") is None
+    await browser.go("nodes/patched")
+    await browser.shows("in maintenance, stopped", ".verdict")
+    await browser.press("Maintenance")
+    await browser.press("End maintenance of host patched")
+    await browser.shows("Saved", ".outcome")

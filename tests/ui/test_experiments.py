@@ -10,6 +10,7 @@ from tests.server.chaos.test_chaos import Stage
 from tests.server.chaos.test_target_selection import called
 from tests.server.conftest import running
 from tests.ui.browser import Browser
+from tests.ui.test_outcomes import in_doubt
 
 
 @pytest.fixture
@@ -45,6 +46,17 @@ async def test_a_stop_does_not_wait_for_a_name(stage: Stage, browser: Browser) -
     await browser.click("button.danger")
     await browser.shows("No experiment is running", "h1")
     await browser.shows("stopped", "tbody")
+
+
+async def test_a_stop_by_keyboard_whose_response_is_lost(stage: Stage, browser: Browser) -> None:
+    """The page claims neither result, until it sees the end of the experiment."""
+    await stage.running(For="60s")
+    await browser.open(f"{stage.server.url}/ui/#/experiments/1")
+    async with in_doubt(browser):
+        await browser.press("Stop")
+        await browser.shows("May not have been stopped", ".outcome")
+    await browser.shows("stopped by tester", ".verdict")
+    assert (await browser.text(".outcome"), await stage.renew()) == ("", {})
 
 
 async def test_a_report(stage: Stage, browser: Browser) -> None:

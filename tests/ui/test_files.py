@@ -69,7 +69,7 @@ def test_files_name_only_each_other() -> None:
         f"views/{view}.js" for view in re.findall(r'from\("(\w+)", ', files["app.js"].body.decode())
     }
     assert named == set(files)
-    assert sum(len(file.packed) for file in files.values()) < 120_500
+    assert sum(len(file.packed) for file in files.values()) < 127_000
 
 
 def test_the_first_screen_needs_few_files() -> None:
@@ -84,7 +84,7 @@ def test_the_first_screen_needs_few_files() -> None:
         imports = re.findall(r'from ?"(.*?)"', files[name].body.decode())
         missing |= {normpath(join(name, "..", other)) for other in imports} - needed
     assert needed == {name for name in loaded if name.endswith(".js")}
-    assert sum(len(files[name].packed) for name in loaded) < 39_300
+    assert sum(len(files[name].packed) for name in loaded) < 41_500
 
 
 def test_the_libraries_are_the_published_ones() -> None:

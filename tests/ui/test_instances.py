@@ -52,7 +52,7 @@ async def test_maintenance_of_another_host_is_guarded(api: Running, browser: Bro
     await browser.click(".maintenance summary")
     await browser.click(".maintenance button")
     await browser.click(".maintenance .danger")
-    await browser.shows("api would have 0 healthy instances, and needs 1.", ".maintenance")
+    await browser.shows("api would have 0 healthy instances, and needs 1.", "details.maintenance")
 
 
 async def test_maintenance_on_the_host_of_the_page(dev: Dev, browser: Browser) -> None:
@@ -68,6 +68,52 @@ async def test_maintenance_on_the_host_of_the_page(dev: Dev, browser: Browser) -
             assert "_service_maintenance:paused/1" in await answer.json()
         await browser.click(".maintenance button")
         await browser.shows("1 of 1 instance healthy", ".verdict")
+
+
+async def test_a_host_in_maintenance_is_not_down(api: Running, browser: Browser) -> None:
+    """On every screen. A failing instance beside it still counts."""
+    await register(api, "api", "n1", "passing")
+    await register(api, "web", "n1", "passing")
+    await register(api, "web", "n2", "passing")
+    await api.register("n1", Checks=[{"CheckID": "_node_maintenance", "Status": "critical"}])
+    await report(api, "web", {"api": [OK]})
+    await browser.open(f"{api.url}/ui/#/sessions")
+    await browser.shows("Live", "main")
+    for place, text in {
+        "map": "1 up, 1 maintenance",
+        "services": "1 maintenance, 1 passing",
+        "services/web": "1 of 2 instances healthy, 1 in maintenance",
+        "nodes": "2 nodes, 1 in maintenance",
+        "nodes/n1": "in maintenance, 2 instances",
+    }.items():
+        await browser.go(place)
+        await browser.shows(text, "main")
+        marks = ".state.critical, .state.warning, .checks .critical, .box.critical, .box.warning"
+        assert await browser.js(f"document.querySelector('{marks}')") is None, place
+    await register(api, "web", "n2", "critical")
+    await browser.go("services")
+    await browser.shows("1 service critical, 1 in maintenance", "h1")
+
+
+async def test_maintenance_from_either_page(dev: Dev, browser: Browser) -> None:
+    """That of a host at its instance, and that of an instance at its host. By keyboard."""
+    async with aiohttp.ClientSession(f"http://{dev.http}", raise_for_status=True) as http:
+        await http.put("/v1/agent/service/register", json={"Name": "either"})
+        node = (await (await http.get("/v1/agent/self")).json())["Config"]["NodeName"]
+        await http.put("/v1/agent/maintenance?enable=true")
+        await browser.open(f"http://{dev.http}/ui/#/services/either")
+        await browser.shows("maintenance", ".checks .state")
+        await browser.press("Maintenance")
+        assert "Start" not in await browser.shows("End maintenance", "details.maintenance")
+        await browser.press(f"End maintenance of host {node}")
+        await browser.shows("1 of 1 instance healthy", ".verdict")
+        await browser.shows("Saved", "details.maintenance")
+        await http.put("/v1/agent/service/maintenance/either?enable=true")
+        await browser.go(f"nodes/{node}")
+        await browser.shows("maintenance", ".checks .state")
+        await browser.click(".checks .maintenance summary")
+        await browser.press("End maintenance of either")
+        await browser.shows("passing", ".checks .state")
 
 
 async def test_the_last_15_minutes(browser: Browser) -> None:

@@ -59,3 +59,23 @@ async def test_the_rule_of_one_datacenter_leaves_those_of_others(
     await browser.click(".answer + .row button")
     await browser.shows("web in this datacenter", "tbody tr:first-child")
     assert await actions() == {"": "deny", "local": "allow"}
+
+
+async def test_a_name_in_another_letter_case(api: Running, browser: Browser) -> None:
+    """The stored rule is changed, and keeps its spelling."""
+    sources = [{"Name": "Foo", "Action": "deny"}]
+    entry = {"Kind": "service-intentions", "Name": "Bar", "Sources": sources}
+    assert await api.json("PUT", "/v1/config", json=entry) is True
+    await browser.open(f"{api.url}/ui/#/intentions?source=foo&destination=bar")
+    await browser.press("Allow these calls")
+    await browser.shows("foo may call bar", ".answer")
+    await browser.shows("Saved", ".outcome")
+    (rule,) = await api.json("GET", "/v1/connect/intentions")
+    assert (rule["SourceName"], rule["DestinationName"], rule["Action"]) == ("Foo", "Bar", "allow")
+
+
+async def test_a_mistyped_name_is_pointed_out(api: Running, browser: Browser) -> None:
+    await api.register("n1", "api")
+    await browser.open(f"{api.url}/ui/#/intentions?source=wbe&destination=API")
+    await browser.shows("No service wbe is registered", ".missing")
+    assert await browser.js("document.querySelectorAll('.missing').length") == 1

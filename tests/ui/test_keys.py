@@ -3,7 +3,7 @@
 from base64 import b64decode
 
 from tests.server.conftest import Running
-from tests.ui.browser import ENTER, Browser
+from tests.ui.browser import ENTER, ESCAPE, Browser
 from tests.ui.test_services import MARKUP
 
 SAVE = "button.main:enabled"
@@ -123,5 +123,54 @@ async def test_search_finds_keys_in_all_folders(api: Running, browser: Browser) 
     await browser.shows("3 bytes", ".list")
     await browser.type("/limit")
     assert "name" not in await browser.shows("app/db/Limit", ".list")
-    await browser.type("x")
+    assert await browser.js("location.hash") == "#/keys?filter=limit"
+    await browser.send("refresh")
+    assert "name" not in await browser.shows("app/db/Limit", ".list")
+    await browser.type("/x")
     await browser.shows("No key matches this search", "main")
+
+
+async def test_a_draft_stays(api: Running, browser: Browser) -> None:
+    """While the user is in another view. Before a reload the browser asks."""
+    asks = "!dispatchEvent(new Event('beforeunload', { cancelable: true }))"
+    await browser.open(f"{api.url}/ui/#/keys/k")
+    await browser.click("textarea")
+    assert not await browser.js(asks)
+    await browser.type("draft")
+    await browser.go("sessions")
+    assert await browser.js(asks)
+    await browser.go("keys/k")
+    await browser.click(SAVE)
+    await browser.shows("Saved", ".outcome")
+    assert (await value_of(api, "k"), await browser.js(asks)) == ("draft", False)
+
+
+async def test_a_newer_value_is_not_deleted(api: Running, browser: Browser) -> None:
+    """The question is about the value that the user has seen. Escape gives the focus back."""
+    await api.json("PUT", "/v1/kv/k", data="old")
+    await browser.open(f"{api.url}/ui/#/keys/k")
+    await browser.press("Delete…")
+    await browser.type(ESCAPE + ENTER)
+    await api.json("PUT", "/v1/kv/k", data="newer")
+    await browser.shows("5 bytes", ".editor")
+    await browser.press("Delete this key")
+    await browser.shows("Not deleted: the key has changed meanwhile", ".outcome")
+    assert await value_of(api, "k") == "newer"
+    await api.json("PUT", "/v1/kv/k", data="newest")
+    await browser.until(lambda text: not text, ".outcome")
+
+
+async def test_a_key_that_ends_with_a_slash(api: Running, browser: Browser) -> None:
+    """It is created, found in its folder, and deleted without the keys below it."""
+    await api.json("PUT", "/v1/kv/dir/below")
+    await browser.open(f"{api.url}/ui/#/keys")
+    await browser.click("input[name=name]")
+    await browser.type("dir/" + ENTER)
+    await browser.press("Save")
+    await browser.shows("Saved", ".outcome")
+    assert await api.json("GET", "/v1/kv/?keys") == ["dir/", "dir/below"]
+    await browser.go("keys")
+    for text in ("dir/", "The key dir/ itself", "Delete…", "Delete this key"):
+        await browser.press(text)
+    await browser.shows("Deleted", ".outcome")
+    assert await api.json("GET", "/v1/kv/?keys") == ["dir/below"]

@@ -28,6 +28,7 @@ async def test_an_intention(api: Running, browser: Browser) -> None:
     await change(api, "service-intentions", Sources=[{"Name": "shop", "Action": "allow"}])
     await browser.open(f"{api.url}/ui/#/intentions?source=web&destination=api")
     await browser.shows("web may call api", ".answer")
+    await browser.shows("service-intentions: the files of platform", ".owner")
     await browser.click(".answer + .row button")
     await browser.shows(f"service-intentions api {KEPT}", ".card")
     assert owner(api, "service-intentions") == "platform"
@@ -38,6 +39,7 @@ async def test_a_split_before_it_is_saved_and_its_undo(api: Running, browser: Br
     await change(api, "service-splitter", Splits=split(20)["Splits"])
     await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("Undo: back to", ".routing")
+    await browser.shows("service-splitter: the files of platform", ".owner")
     await browser.click(".undo")
     await browser.shows(f"service-splitter api {KEPT}", ".routing")
     await browser.shows("v2 10 %", ".split")
@@ -84,6 +86,7 @@ async def test_the_undo_of_a_change(api: Running, browser: Browser) -> None:
     await change(api, "service-defaults", MutualTLSMode="strict")
     await browser.open(f"{api.url}/ui/#/changes/service-defaults/api/{revision}")
     await browser.shows("Undo this change")
+    await browser.shows("service-defaults: the files of platform", ".owner")
     await browser.click(UNDO)
     await browser.shows(f"service-defaults api {KEPT}")
     assert api.machine.state.config.protocol("api") == "http"

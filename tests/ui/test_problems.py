@@ -85,5 +85,5 @@ async def test_a_narrow_token_is_told_of_hidden_problems(api: Running, browser: 
     await browser.open(f"{api.url}/ui/")
     await browser.js("sessionStorage.setItem('raftreg-token', arguments[0])", secret)
     await browser.send("refresh")
-    await _claims_no_health(browser, "Problems may be hidden")
+    await _claims_no_health(browser, "Some problems may not be visible with this token")
     await browser.js("sessionStorage.clear()")

@@ -21,8 +21,8 @@ AUTHOR = "input[name=author]"
 
 async def sign_in(browser: Browser, secret: str) -> None:
     """Use a token from now on, as the page's own field does."""
-    await browser.js("sessionStorage.setItem('raftreg-token', arguments[0])", secret)
-    await browser.js("dispatchEvent(new Event('token'))")
+    script = "import(new URL('api.js', document.querySelector('script').src))"
+    await browser.js(f"{script}.then(({{ token }}) => token.set(arguments[0]))", secret)
 
 
 async def test_a_button_names_the_missing_permission(api: Running, browser: Browser) -> None:
@@ -127,7 +127,7 @@ async def test_signing_in_and_out(api: Running, browser: Browser) -> None:
     wanted = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
     made = await api.json("PUT", "/v1/acl/token", json=wanted, **by(MANAGEMENT))
     await browser.open(f"{api.url}/ui/#/tokens")
-    await browser.shows("may not read tokens", "main")
+    await browser.shows("This view is not visible without a token", "main")
     await browser.click(".account button")
     await browser.click(".account input")
     await browser.type(made["SecretID"] + ENTER)
@@ -136,10 +136,10 @@ async def test_signing_in_and_out(api: Running, browser: Browser) -> None:
     assert made["SecretID"] not in await browser.js("document.body.innerHTML")
     await browser.click(".account button")
     await browser.shows("Not signed in", ".account")
-    await browser.shows("may not read tokens", "main")
+    await browser.shows("This view is not visible without a token", "main")
     assert await browser.js("sessionStorage.getItem('raftreg-token')") is None
     await sign_in(browser, "unknown")
-    await browser.shows("does not know this token", ".account")
+    await browser.shows("Signed out", ".ended")
 
 
 async def test_sessions_and_no_tokens(api: Running, browser: Browser) -> None:

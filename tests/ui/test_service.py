@@ -206,6 +206,24 @@ async def test_a_subset_for_the_first_split(api: Running, browser: Browser) -> N
     assert command == f"raftreg mesh split api 1-2-3=10 {subset}"
 
 
+async def test_versions_become_subsets(api: Running, browser: Browser) -> None:
+    """A service without a resolver and without calls is split by keyboard."""
+    for node, version in (("n1", "v1"), ("n2", "2.0")):
+        await register(api, "api", node, "passing", Meta={"version": version})
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.press("Split the calls…")
+    assert (await browser.shows("defines subsets", ".shares")).count("1 healthy instance") == 2
+    await browser.js("document.querySelector('.shares input').select()")
+    await browser.type(f"10{TAB}{TAB} {ENTER}")
+    await browser.shows("2-0 10 %", ".split")
+    await browser.shows("Saved", ".routing .outcome")
+    resolver = await api.json("GET", "/v1/config/service-resolver/api")
+    assert {name: each["Filter"] for name, each in resolver["Subsets"].items()} == {
+        "v1": 'Service.Meta.version == "v1"',
+        "2-0": 'Service.Meta.version == "2.0"',
+    }
+
+
 async def test_an_instance_that_is_gone_for_good(api: Running, browser: Browser) -> None:
     """The page asks before it removes the instance, and names the command that does the same."""
     await register(api, "api", "n1", "critical")

@@ -101,6 +101,7 @@ async def test_calls_that_are_not_served_need_attention(api: Running, browser: B
     await browser.shows("100 % of the calls are denied", ".verdict")
     assert await browser.js("document.querySelector('.verdict .passing')") is None
     assert "9 calls denied" in await browser.text("section > .columns")
+    assert await browser.text(".columns td.critical") == "100 % denied"
     await browser.click(".columns a.bad")
     await browser.shows("call api", ".answer")
 
@@ -140,13 +141,27 @@ async def test_search(api: Running, browser: Browser) -> None:
     rows = await browser.until(lambda text: "cart" not in text, "tbody")
     assert "api" in rows
     assert "web" in rows
-    await browser.type(' and "x')
+    await browser.type('"')
     await browser.shows("Failed to create boolean expression evaluator", "[role=alert]")
     assert await browser.text("tbody") == rows
     await browser.open(f"{api.url}/ui/#/services?filter=%22prod%22%20in%20Tags")
     await browser.until(lambda text: "api" in text and "cart" not in text, "tbody")
     await register(api, "cart", "n1", "passing", Tags=["prod"])
     await browser.shows("cart", "tbody")
+
+
+async def test_a_search_for_several_words(api: Running, browser: Browser) -> None:
+    """A service must have each word, in its own fields or in an instance."""
+    for name, node, version in (("api", "n1", "v2"), ("api-old", "n2", "v1"), ("web", "n2", "v2")):
+        await register(api, name, node, "passing", Meta={"version": version})
+    await browser.open(f"{api.url}/ui/")
+    names = "[...document.querySelectorAll('tbody a')].map((link) => link.textContent)"
+    for words, found in {"api%20v2": "api", "V2%20%20n2": "web"}.items():
+        await browser.go(f"services?filter={words}")
+        await browser.shows(found, "tbody")
+        assert (await browser.js(names), await browser.text("[role=alert]")) == ([found], "")
+    await browser.go("services?filter=Passing%20==%201")
+    await browser.shows("api-old", "tbody")
 
 
 async def test_a_long_list_is_quick(api: Running, browser: Browser) -> None:

@@ -1,6 +1,6 @@
 // Start, routes, menu and keyboard of the page.
 
-import { html, render, useEffect, useState } from "./vendor/preact.js";
+import { html, render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { REMOTE } from "./api.js";
 import { Account, useCaller } from "./parts.js";
 
@@ -37,8 +37,7 @@ function place() {
   } catch {
     // An address that somebody has typed: the text as it is.
   }
-  const key = location.hash; // another place gets a new view
-  return { key, view: Object.hasOwn(VIEWS, view) ? view : "services", name, params: new URLSearchParams(query) };
+  return { hash: location.hash, view: Object.hasOwn(VIEWS, view) ? view : "services", name, params: new URLSearchParams(query) };
 }
 
 function load({ view, name }) {
@@ -64,24 +63,32 @@ function Missing() {
 /** `first`: the view of the address at the start. Another view replaces the old one when it is loaded. */
 function App({ first }) {
   const [{ at, View }, setShown] = useState({ at: place(), View: first });
-  const [isOpen, setOpen] = useState(false);
-  const caller = useCaller(at.key);
-  const datacenters = useDatacenters(caller);
-  useEffect(() => {
+  const [change, setChange] = useState(null); // the last event "token"
+  useLayoutEffect(() => {
     const moved = async () => {
       const next = place();
       const loaded = await load(next);
-      if (next.key !== location.hash) return; // the user has gone on meanwhile
+      if (next.hash !== location.hash) return; // the user has gone on meanwhile
       setShown({ at: next, View: loaded });
-      setOpen(false);
       scrollTo(0, 0);
       document.getElementById("main").focus(); // the link that had the focus may be gone
     };
     addEventListener("hashchange", moved);
-    return () => removeEventListener("hashchange", moved);
+    addEventListener("token", setChange);
   }, []);
-  useEffect(() => {
+  useLayoutEffect(() => void (change && document.getElementById("main").focus()), [change]);
+  // Another token gets new components, so no data of the old one remains in a state.
+  return html`<${Screen} key=${change} at=${at} View=${View} notice=${change?.detail} />`;
+}
+
+/** The menu and the view. Another place gets a new view. */
+function Screen({ at, View, notice }) {
+  const [isOpen, setOpen] = useState(false);
+  const caller = useCaller();
+  const datacenters = useDatacenters(caller);
+  useLayoutEffect(() => {
     document.title = `${at.name || VIEWS[at.view].title} · raftreg`;
+    setOpen(false);
   }, [at]);
   return html`
     <a class="skip" href="#main" onClick=${toMain}>Skip to content</a>
@@ -95,7 +102,8 @@ function App({ first }) {
         <${Account} caller=${caller} />
       </nav>
     </header>
-    <main id="main" tabindex="-1"><${View} key=${at.key} name=${at.name} params=${at.params} datacenters=${!REMOTE && datacenters} /></main>`;
+    <main id="main" tabindex="-1">${notice && html`<p class="note ended" role="alert">${notice}</p>`}
+      <${View} key=${at} name=${at.name} params=${at.params} datacenters=${!REMOTE && datacenters} /></main>`;
 }
 
 function toMain(event) {

@@ -1,12 +1,12 @@
 // The name under which the registry records changes. With a token, the registry takes the token's name.
 
 import { html, render, useLayoutEffect, useRef } from "./vendor/preact.js";
+import { token } from "./api.js";
 
 const NAME = "raftreg-author";
 const NAME_CHARS_MAX = 128;
 /** Routes whose writes have an author. */
 const RECORDED = /^(config|connect\/intentions|mesh)\b/;
-const DRY_RUN = /[?&]dry-run\b/;
 /** Writes that end harm: they do not wait for an answer. */
 const URGENT = /^mesh\/(chaos\/[^/]+\/stop|rollouts\/[^/]+\/undo)$/;
 let question = null; // the answer to an open dialog
@@ -19,10 +19,10 @@ export const author = {
 };
 
 /** Return the header fields for the author of a write, and its reason. Ask for a name before the first write that can wait. */
-export async function signature(target, hasToken, reason) {
+export async function signature(target, reason) {
   if (target === "txn" && reason) return { "X-Raftreg-Author": encodeURIComponent(reason) }; // the mark of an undo
-  if (!RECORDED.test(target) || DRY_RUN.test(target)) return {};
-  const name = hasToken ? "" : (author.get() ?? (URGENT.test(target) ? "" : await author.ask()));
+  if (!RECORDED.test(target)) return {};
+  const name = token.get() ? "" : (author.get() ?? (URGENT.test(target) ? "" : await author.ask()));
   return {
     ...(name && { "X-Raftreg-Author": encodeURIComponent(name) }),
     ...(reason && { "X-Raftreg-Message": encodeURIComponent(reason) }),
@@ -33,6 +33,7 @@ async function answered() {
   const place = document.body.appendChild(document.createElement("div"));
   try {
     const name = await new Promise((resolve, reject) => {
+      token.life().addEventListener("abort", reject);
       render(html`<${Question} resolve=${resolve} cancel=${() => reject(new Error("You cancelled the change"))} />`, place);
     });
     localStorage.setItem(NAME, name);

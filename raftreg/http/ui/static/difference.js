@@ -27,8 +27,10 @@ export function settings(entry) {
   return Object.keys(byName).length === own.Sources.length ? { ...own, Sources: byName } : own;
 }
 
+export const ownerOf = (entry) => entry?.Meta?.[OWNER];
+
 /** Return an entry with the owner of another one, if that has an owner. */
-export const ownedLike = (entry, other) => (entry && other?.Meta?.[OWNER] ? { ...entry, Meta: { ...entry.Meta, [OWNER]: other.Meta[OWNER] } } : entry);
+export const ownedLike = (entry, other) => (entry && ownerOf(other) ? { ...entry, Meta: { ...entry.Meta, [OWNER]: ownerOf(other) } } : entry);
 
 /** Return the entry with these settings; undefined if it has none. */
 export function entryOf(Kind, Name, own) {

@@ -1,13 +1,14 @@
 // Components and hooks that several views use.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { CALLER, REMOTE, Refusal, ask, token } from "./api.js";
+import { CALLER, REMOTE, Refusal, ask, path, token } from "./api.js";
 import { ago, moment, time, whole } from "./figures.js";
 import { follow } from "./live.js";
 
 const ANNOUNCE_MS = 10_000;
 const LOADING_MS = 200;
 const TYPING_MS = 150;
+const EXPIRY_CHECK_MS = 1_000; // one long timer would stop while the computer sleeps
 const HALF_DAY_MS = 43_200_000;
 const ROWS_STEP = 10;
 const ROW_PX = 58; // until it is measured
@@ -28,62 +29,46 @@ export function count(number, unit, units = `${unit}s`) {
 export function useLive(...reads) {
   const [state, setState] = useState(NOTHING_YET);
   const [turn, setTurn] = useState(0);
-  const secret = useToken();
-  const isLimited = useLimited(secret);
+  const isLimited = useLimited(Boolean(state.outage));
   const publish = (changes) => setState((old) => ({ ...old, ...changes }));
-  useLayoutEffect(() => follow(reads, publish), [JSON.stringify(reads), secret, turn]);
-  const isFiltered = isLimited || Boolean(state.answers?.some((answer) => answer.isFiltered));
-  return { ...state, isFiltered, refresh: () => setTurn((old) => old + 1) };
+  useLayoutEffect(() => follow(reads, publish), [JSON.stringify(reads), turn]);
+  const answers = isLimited === null ? null : state.answers; // an empty list says nothing yet
+  const isFiltered = isLimited || Boolean(answers?.some((answer) => answer.isFiltered));
+  return { ...state, answers, isFiltered, refresh: () => setTurn((old) => old + 1) };
 }
 
-/** Tell whether access control limits a user who has not signed in, and who is not told of all hidden rows. */
-function useLimited(secret) {
-  const [isLimited, setLimited] = useState(false);
-  useEffect(() => {
-    setLimited(false);
-    const end = new AbortController();
-    if (!secret) ask(CALLER, { signal: end.signal }).then(({ data }) => setLimited(data.AccessControl === "enforce"), () => {});
-    return () => end.abort();
-  }, [secret]);
+/** Tell whether access control limits a user who has not signed in, and who is not told of all hidden rows. null: not known yet. */
+function useLimited(isOutage) {
+  const [isLimited, setLimited] = useState(token.get() ? false : null);
+  useLayoutEffect(() => {
+    if (!token.get()) ask(CALLER).then(({ data }) => setLimited(data.AccessControl === "enforce"), () => setLimited(Boolean));
+  }, [isOutage]);
   return isLimited;
 }
 
-/** Return the secret of the user's token, and render again when it changes. */
-export function useToken() {
-  const [secret, setSecret] = useState(token.get());
-  useEffect(() => {
-    const changed = () => setSecret(token.get());
-    addEventListener("token", changed);
-    return () => removeEventListener("token", changed);
-  }, []);
-  return secret;
-}
-
-/** Return who the user is to the registry; null while that is not known. It is read anew when `turn` changes. */
-export function useCaller(turn) {
-  const [caller, setCaller] = useState(null);
-  const secret = useToken();
-  useEffect(() => {
-    const end = new AbortController();
-    ask(CALLER, { signal: end.signal }).then(({ data }) => setCaller({ ...data, secret }), () => {});
-    return () => end.abort();
-  }, [secret, turn]);
-  return caller?.secret === secret ? caller : null;
+/** Follow who the user is to the registry; undefined while that is not known. Signs out when the token is deleted or expires. */
+export function useCaller() {
+  const caller = useLive({ path: CALLER, isPolled: true }).answers?.[0].data;
+  useLayoutEffect(() => {
+    if (token.get() && caller?.IsTokenKnown === false) token.set("", "Signed out: the token has expired, or was deleted.");
+    if (caller?.Token?.ExpiresInSeconds === undefined) return undefined;
+    const end = Date.now() + caller.Token.ExpiresInSeconds * 1_000;
+    const timer = setInterval(() => Date.now() >= end && token.set("", "Signed out: the token has expired."), EXPIRY_CHECK_MS);
+    return () => clearInterval(timer);
+  }, [caller]);
+  return caller;
 }
 
 /** Who is signed in, with the way out or in. Nothing without access control. */
 export function Account({ caller }) {
   const [isAsking, setAsking] = useState(false);
-  useEffect(() => setAsking(false), [token.get()]);
   if (token.get()) {
     const name = caller?.Token && (caller.Token.Name || caller.Token.AccessorID);
-    const isUnknown = caller?.AccessControl !== "off" && caller?.IsTokenKnown === false;
-    return html`<div class="account">
-      ${isUnknown ? html`<span class="bad">The registry does not know this token</span>` : html`<span>Signed in${name && html` as <strong>${name}</strong>`}</span>`}
+    return html`<div class="account"><span>Signed in${name && html` as <strong>${name}</strong>`}</span>
       <button onClick=${() => token.set("")}>Sign out</button></div>`;
   }
   return caller && caller.AccessControl !== "off" && html`<div class="account"><span>Not signed in</span>
-    ${isAsking ? html`<${TokenForm} />` : html`<button onClick=${() => setAsking(true)}>Sign in…</button>`}</div>`;
+    ${isAsking ? html`<${TokenForm} isFocused />` : html`<button onClick=${() => setAsking(true)}>Sign in…</button>`}</div>`;
 }
 
 /**
@@ -102,8 +87,8 @@ export function Page({ title, what, live, children }) {
     <div class="top">${title || html`<h1 tabindex="-1">${what}</h1>`}<${Age} live=${live} /></div>
     <${Outage} live=${live} what=${what} />
     ${!live.answers && !live.outage && html`<${Loading} what=${what} />`}
-    ${first instanceof Refusal && html`<${Refused} refusal=${first} what=${what} />`}
-    ${shown && live.isFiltered && html`<${Hidden} what=${what} />`}
+    ${first instanceof Refusal && html`<${Refused} refusal=${first} />`}
+    ${shown && live.isFiltered && html`<${Hidden} />`}
     ${shown && children(live.answers)}
   `;
 }
@@ -136,40 +121,60 @@ function Loading({ what }) {
   return isSlow && html`<p class="quiet" role="status">Loading ${what.toLowerCase()}…</p>`;
 }
 
-export function Refused({ refusal, what }) {
+/** The end of each sentence about data that access control hides. */
+export const visible = () => `visible ${token.get() ? "with this token" : "without a token"}`;
+
+/** The verdict of a view whose rows may all be hidden. `unit` names one row: "service". */
+export const noneVisible = (unit) => ({ status: "unknown", text: `No ${unit} is ${visible()}` });
+
+/**
+ * What stands in place of an empty list. The children claim that no row exists, so they are shown only if the page knows
+ * that: `live` hides no rows, and `answer`, if the rows are of a read other than the first, is no Refusal.
+ */
+export function Empty({ unit, live, answer, children }) {
+  const text = answer?.isDenial || (live.isFiltered && !answer?.message) ? `${noneVisible(unit).text}.` : answer?.message && `No ${unit} can be read: ${answer.message}`;
+  return html`<p class="empty">${text || children}</p>`;
+}
+
+export function Refused({ refusal }) {
   if (!refusal.isDenial) return html`<div class="note bad" role="alert">${refusal.message}</div>`;
-  return html`<div class="note" role="alert">
-    <strong>${token.get() ? "This token" : "A request without a token"} may not read ${what.toLowerCase()}.</strong>
-    <p>${refusal.message}</p>
-    <${SignIn} />
-  </div>`;
+  return html`<div class="note" role="alert"><strong>This view is not ${visible()}.</strong><p>${refusal.message}</p><${SignIn} /></div>`;
 }
 
 /** Ask for a token. Once the user has closed the question, it stays closed in this tab. */
-function Hidden({ what }) {
+function Hidden() {
   const keep = (event) => sessionStorage.setItem(CLOSED, event.target.open ? "" : "yes");
   return html`<details class="note" open=${!token.get() && !sessionStorage.getItem(CLOSED)} onToggle=${keep}>
-    <summary>${token.get() ? `This token may not read all ${what.toLowerCase()}.` : `Without a token, some ${what.toLowerCase()} may be hidden.`}</summary>
+    <summary>Parts of this view may not be ${visible()}.</summary>
     <${SignIn} />
   </details>`;
 }
 
 /** Say where a token comes from, and ask for it. */
 const SignIn = () => html`
-  <p>To sign in from a laptop, run <code>sudo raftreg invite --user NAME --auditor</code> (or other rights) on a server, and <code>raftreg join</code> with that invitation on the laptop. Your token is then in <code>~/.config/raftreg/token</code>.</p>
-  <p>On a server from <code>raftreg init</code>, <code>sudo cat /etc/raftreg/management-token</code> prints a token that may do everything.</p>
+  <p>To sign in from a laptop, run <code>sudo raftreg invite --user NAME --auditor</code> (or other rights) on a server, and <code>raftreg join</code> with that invitation on the laptop. Then <code>raftreg token</code> prints your token.</p>
+  <p>On a server from <code>raftreg init</code>, <code>sudo raftreg token</code> prints a token that may do everything.</p>
   <${TokenForm} />`;
 
-/** Ask for the secret of a token. This tab keeps it until it is closed. */
-export function TokenForm() {
+/** Ask for the secret of a token, and sign in if the registry knows it. This tab keeps it until it is closed. */
+function TokenForm({ isFocused }) {
   const field = useRef();
-  const use = (event) => {
+  const [fault, setFault] = useState("");
+  useLayoutEffect(() => void (isFocused && field.current.focus()), []);
+  const use = async (event) => {
     event.preventDefault();
-    token.set(field.current.value.trim());
+    const secret = field.current.value.trim();
+    try {
+      if (!/^[ -~]+$/.test(secret)) setFault("This is not a valid token: it has other characters than ASCII, such as curly quotes.");
+      else if ((await ask(CALLER, { secret })).data.IsTokenKnown) token.set(secret);
+      else setFault("This is not a valid token: the registry does not know it, or it has expired.");
+    } catch (error) {
+      setFault(`The token can't be verified: ${error.message}`);
+    }
   };
-  return html`<form class="row" onSubmit=${use}>
+  return html`<form class="row" onSubmit=${use} onInput=${() => setFault("")}>
     <label>Token <input ref=${field} type="password" autocomplete="off" required /></label>
-    <button>Sign in</button>
+    <button>Sign in</button>${fault && html`<span class="bad" role="alert">${fault}</span>`}
   </form>`;
 }
 
@@ -178,6 +183,7 @@ const SHAPES = {
   warning: html`<path d="M8 4.2v4.6M8 11.4v.2" />`,
   critical: html`<path d="m5.4 5.4 5.2 5.2m0-5.2-5.2 5.2" />`,
   unknown: html`<path d="M4.8 8h6.4" />`,
+  maintenance: html`<path d="M6.2 5.2v5.6m3.6-5.6v5.6" />`,
   running: html`<path d="m6.4 4.9 4.7 3.1-4.7 3.1z" />`,
 };
 
@@ -200,6 +206,19 @@ export function Verdict({ status, text, about }) {
     <div><h1 tabindex="-1">${text}</h1>${about && html`<p class="quiet">${about}</p>`}</div>
     <${Announcement} text=${[text, about].filter(Boolean).join(", ")} />
   </div>`;
+}
+
+/** Return the text of a view's search and the function that changes it. The address of the page has the text. */
+export function useSearchText() {
+  const [way, query] = (location.hash || "#/services").split("?");
+  const params = new URLSearchParams(query);
+  const [text, setText] = useState(params.get("filter") ?? "");
+  return [text, (value) => {
+    if (value) params.set("filter", value);
+    else params.delete("filter");
+    history.replaceState(null, "", params.size ? `${way}?${params}` : way);
+    setText(value);
+  }];
 }
 
 /** Field for a search. `change` gets the text when the user pauses. The key "/" leads here. */
@@ -275,8 +294,8 @@ export function CheckList({ checks, sidecar }) {
 function Check({ check, isOfSidecar }) {
   const name = check.CheckID === HOST_CHECK ? "Agent of the host" : check.Name === SIDECAR_CHECK ? "Heartbeat" : check.Name || check.CheckID;
   const contact = lastContact([check]);
-  return html`<div class="check"><${Mark} status=${check.Status} />
-    <div><span class="unseen">${check.Status}: </span>${isOfSidecar && html`<strong>Sidecar: </strong>`}${name}
+  return html`<div class="check"><${Mark} status=${stateOf([check])} />
+    <div><span class="unseen">${stateOf([check])}: </span>${isOfSidecar && html`<strong>Sidecar: </strong>`}${name}
       ${check.Notes && html`<p class="quiet">${check.Notes}</p>`}
       ${contact ? html`<p class="quiet">No response, ${contact}</p>` : check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
   </div>`;
@@ -294,10 +313,18 @@ export function lastContact(checks) {
 /** Return metadata as texts "key=value", without empty values. */
 export const pairs = (meta) => Object.entries(meta ?? {}).filter(([, value]) => value).map(([key, value]) => `${key}=${value}`);
 
-const ORDER = ["critical", "warning", "passing"];
+const ORDER = ["critical", "warning", "maintenance", "passing"];
 
 /** Return the worst status of checks. Without checks, all is well. */
 export const worst = (checks) => ORDER.find((status) => checks.some((check) => check.Status === status)) ?? "passing";
+
+export const isMaintenance = ({ CheckID }) => CheckID === "_node_maintenance" || CheckID.startsWith("_service_maintenance:");
+
+/** Return the status that the page shows for checks. The API has maintenance as a critical check. */
+export const stateOf = (checks) => (checks.some(isMaintenance) ? "maintenance" : worst(checks));
+
+/** Return the address of a key's editor. Without the parameter, a name that ends with a slash is a folder. */
+export const keyAddress = (name) => path`#/keys/${name}` + (name.endsWith("/") ? "?key" : "");
 
 /** Compare two objects with a `status`: the worst first. */
 export const worstFirst = (a, b) => ORDER.indexOf(a.status) - ORDER.indexOf(b.status);

@@ -3,7 +3,7 @@
 import { html } from "./vendor/preact.js";
 import { REMOTE, path } from "./api.js";
 import { moment } from "./figures.js";
-import { Mark, Some, count, useLive } from "./parts.js";
+import { Mark, Some, count, useLive, visible } from "./parts.js";
 
 const COMMAND = /`((?:'[^']*'|"[^"]*"|[^`'"])*)`/; // a quoted name in it may have backticks
 const VIEWS = new Map([["service", "services"], ["host", "nodes"]]);
@@ -25,13 +25,13 @@ export function useProblems({ subject = "", holds = () => true } = {}) {
 }
 
 /** Count the `hosts` of `useProblems`, as the end of a sentence. */
-export const awayText = (hosts) =>
-  (hosts?.Missing ? `, ${hosts.Missing} missing` : "") + (hosts?.Drained.length ? `, ${hosts.Drained.length} in maintenance` : "");
+export const awayText = (hosts, drained = hosts?.Drained.length) =>
+  (hosts?.Missing ? `, ${hosts.Missing} missing` : "") + (drained ? `, ${drained} in maintenance` : "");
 
 function doubtOf({ data, message }) {
   if (REMOTE) return "The list of problems is not available for another datacenter.";
   if (!data) return `The list of problems is not available: ${message}.`;
-  if (!data.Complete) return "Problems may be hidden: the whole list needs a token with operator:read that reads all services and nodes.";
+  if (!data.Complete) return `Some problems may not be ${visible()}: the whole list needs operator:read, and read for all services and nodes.`;
   return data.Omitted ? `The list leaves out ${count(data.Omitted, "more problem")}.` : "";
 }
 

@@ -1,12 +1,9 @@
 // What the user may do, so that a button names a missing permission instead of failing.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { CALLER, Refusal, ask } from "./api.js";
+import { CALLER, Refusal, ask, kept } from "./api.js";
 
 const FRESH_MS = 60_000;
-let answers = new Map(); // by permission: promises of the present token's answers
-
-addEventListener("token", () => (answers = new Map()));
 
 /**
  * Return the permission that the user lacks for a write, as text: "needs service:write for api". "" if the user
@@ -18,16 +15,8 @@ export function useLack(resource, name = "") {
   const [lack, setLack] = useState("");
   useEffect(() => {
     let isShown = true;
-    const look = async () => {
-      const isAllowed = await mayWrite(resource, name);
-      if (isShown) setLack(isAllowed ? "" : `needs ${resource}:write${name && ` for ${name}`}`);
-    };
-    look();
-    addEventListener("token", look);
-    return () => {
-      isShown = false;
-      removeEventListener("token", look);
-    };
+    mayWrite(resource, name).then((isAllowed) => isShown && setLack(isAllowed ? "" : `needs ${resource}:write${name && ` for ${name}`}`));
+    return () => (isShown = false);
   }, [resource, name]);
   return lack;
 }
@@ -43,14 +32,14 @@ export function needOf(kind, name) {
 }
 
 function mayWrite(resource, name) {
-  const key = `${resource} ${name}`;
-  const known = answers.get(key);
+  const key = `right ${resource} ${name}`;
+  const known = kept.get(key);
   if (known?.until > Date.now()) return known.answer;
   const answer = decide(resource, name).catch((error) => {
     if (error instanceof Refusal) return true; // the registry can't tell
     throw error;
   });
-  answers.set(key, { answer, until: Date.now() + FRESH_MS });
+  kept.set(key, { answer, until: Date.now() + FRESH_MS });
   return answer;
 }
 

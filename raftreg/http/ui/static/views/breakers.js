@@ -1,10 +1,10 @@
 // Open breakers, full bulkheads and ejected instances of all proxies: whose calls fail, and where.
 
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { path } from "../api.js";
 import { NAMES_SHOWN, isCut, listed, named, origins } from "../cutoff.js";
 import { whole } from "../figures.js";
-import { Mark, Page, Search, Some, Verdict, count, useLive } from "../parts.js";
+import { Empty, Mark, Page, Search, Some, Verdict, count, useLive, useSearchText } from "../parts.js";
 
 const DAY_MS = 86_400_000;
 const OLD_VERSIONS = "others"; // the subset of the instances that a split or rollout does not name
@@ -29,9 +29,7 @@ export function Breakers() {
           <${Some} rows=${problems}>${(shown) => html`<${Problems} rows=${shown} total=${problems.length} />`}<//>
         </section>`}
         <${All} edges=${Edges} rows=${Rows} />`
-      : html`<p class="empty">${live.isFiltered
-          ? "No breaker is visible."
-          : html`No proxy reports breakers. Start one: <code>raftreg proxy --service …</code>`}</p>`)}
+      : html`<${Empty} unit="breaker" live=${live}>No proxy reports breakers. Start one: <code>raftreg proxy --service …</code><//>`)}
   <//>`;
 }
 
@@ -142,7 +140,7 @@ function Callers({ proxies }) {
 }
 
 function All({ edges, rows }) {
-  const [text, setText] = useState("");
+  const [text, setText] = useSearchText();
   const fullest = new Map();
   for (const row of rows) {
     const known = fullest.get(id(row));

@@ -1,12 +1,12 @@
 // The timeline, and the changes of configuration: who changed what, the values before and after, and back again.
 
 import { html, useState } from "../vendor/preact.js";
-import { useWrites } from "../actions.js";
+import { Owner, useWrites } from "../actions.js";
 import { ask, path, token } from "../api.js";
 import { author } from "../author.js";
 import { Overlap, difference, entryOf, ownedLike, settings, undone } from "../difference.js";
 import { ago, moment } from "../figures.js";
-import { Page, Refused, Search, Some, useLive } from "../parts.js";
+import { Empty, Page, Refused, Search, Some, useLive, useSearchText } from "../parts.js";
 import { Lack, needOf, useLack } from "../rights.js";
 import { Timeline } from "./history/timeline.js";
 import { Undo } from "./history/undo.js";
@@ -23,7 +23,7 @@ export function Changes({ params }) {
 /** The versions of configuration entries, which need no history. `note` is the reason why there is no timeline. */
 function Entries({ note }) {
   const live = useLive("mesh/config/versions");
-  const [text, setText] = useState("");
+  const [text, setText] = useSearchText();
   const word = text.toLowerCase();
   const texts = ({ Kind, Name, Author, Message, Fields }) => [Kind, Name, Author, Message, ...Fields];
   const rows = (live.answers?.[0].data ?? []).filter((row) => texts(row).some((value) => value.toLowerCase().includes(word)));
@@ -33,7 +33,7 @@ function Entries({ note }) {
         <${Search} text=${text} change=${setText} what="changes" hint="Service, author or field" /></div>
       ${rows.length
         ? html`<${Some} rows=${rows}>${(shown) => html`<${Table} rows=${shown} total=${rows.length} />`}<//>`
-        : html`<p class="empty">${text ? "No change matches this search." : live.isFiltered ? "No change is visible." : "Nothing was changed yet."}</p>`}
+        : html`<${Empty} unit=${text ? "such change" : "change"} live=${live}>${text ? "No change matches this search." : "Nothing was changed yet."}<//>`}
       ${note && html`<p class="hint">Other changes are not shown: ${note}</p>`}
       <${You} />
     </section>`}
@@ -97,7 +97,7 @@ export function Change({ name: place }) {
       ${() => html`
         ${row
           ? html`<${Details} key=${Revision} version=${{ ...row, Kind, Name }} before=${before.data?.Entry} present=${present.data?.Kind ? present.data : null} />`
-          : html`<${Refused} refusal=${version} what="Changes" />`}
+          : html`<${Refused} refusal=${version} />`}
         <section><h2>All changes of this entry</h2>
           <${Some} rows=${history.data}>${(rows) => html`<${Table} present=${Revision} rows=${rows.map((each) => ({ ...each, Kind, Name }))} total=${history.data.length} />`}<//>
         </section>`}
@@ -106,7 +106,7 @@ export function Change({ name: place }) {
 
 function Details({ version, before, present }) {
   const { Kind, Name, Change: change, Message, Entry } = version;
-  const [run, outcome] = useWrites();
+  const [run, outcome] = useWrites(present);
   const lack = useLack(...needOf(Kind, Name));
   const rows = difference(settings(before), settings(Entry));
   const isRouting = Kind === "service-splitter" || (Kind === "service-resolver" && rows.some(({ field }) => SUBSETS.test(field)));
@@ -124,10 +124,10 @@ function Details({ version, before, present }) {
       ? html`<div class="row"><a href=${path`#/services/${Name}`}>Undo it on the page of ${Name}</a></div>
           <p class="quiet">This change shifts traffic between versions. That page previews the weights after an undo.</p>`
       : html`<div class="row">
-          <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
+          <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run(plan.write, { verb: "undone", isSeen: plan.isSeen })}>Undo this change</button>
           ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
         </div>`}
-    ${outcome}
+    <${Owner} entry=${present} />${outcome}
   </section>`;
 }
 
@@ -137,25 +137,28 @@ function Value({ value }) {
 }
 
 /**
- * Return how a change can be undone, as `{write}`, or the reason why it can't be. Later changes of other fields stay.
+ * Return how a change can be undone, as `{write, isSeen}`, or the reason why it can't be. Later changes of other fields stay.
  * The write names the version that the plan is based on, so that it replaces no newer one.
  */
 function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
   const entry = path`config/${Kind}/${Name}`;
   const cas = present?.ModifyIndex ?? 0;
   const isNewest = Change === "deleted" ? !present : present?.ModifyIndex === Revision;
-  const send = (to, options) => async () => {
-    const done = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
-    return done.data === false ? "Not undone: somebody has changed the entry meanwhile. Please look again." : done.index;
-  };
+  const plan = (wanted, to, options) => ({
+    isSeen: (now) => !difference(settings(ownedLike(wanted, now)), settings(now)).length,
+    async write() {
+      const done = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
+      return done.data === false ? "somebody has changed the entry meanwhile. Please look again." : done.index;
+    },
+  });
   if (before && !difference(settings(ownedLike(before, Entry)), settings(Entry)).length) return { reason: "Only the owner was changed, and an undo keeps the owner." };
-  if (isNewest && before) return { write: send(`mesh/${entry}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" }) };
+  if (isNewest && before) return plan(before, `mesh/${entry}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" });
   try {
     const wanted = ownedLike(entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present))), present);
-    if (!wanted) return { write: send(`${entry}?cas=${cas}`, { method: "DELETE" }) };
+    if (!wanted) return plan(wanted, `${entry}?cas=${cas}`, { method: "DELETE" });
     if (wanted.PrivateKey) throw new Overlap(); // the registry does not show private keys
     if (!difference(settings(wanted), settings(present)).length) return { reason: "This change was already undone." };
-    return { write: send(`config?cas=${cas}`, { method: "PUT", body: JSON.stringify(wanted) }) };
+    return plan(wanted, `config?cas=${cas}`, { method: "PUT", body: JSON.stringify(wanted) });
   } catch (error) {
     if (!(error instanceof Overlap)) throw error;
     return { reason: "The same fields were changed again. Undo the later changes first." };

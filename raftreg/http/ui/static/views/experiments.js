@@ -5,7 +5,7 @@ import { useWrites } from "../actions.js";
 import { ask, path, token } from "../api.js";
 import { Charts } from "../chart.js";
 import { duration, moment, percent, span } from "../figures.js";
-import { Page, Some, State, Verdict, count, useLive } from "../parts.js";
+import { Empty, Page, Some, State, Verdict, count, noneVisible, useLive } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 
 const POINT_MS = 5_000; // calls are summed for this time
@@ -19,21 +19,21 @@ export function Experiments() {
   const experiments = answer?.data ?? [];
   const open = experiments.filter(isOpen);
   const ended = experiments.filter((experiment) => !isOpen(experiment));
-  return html`<${Page} what="Experiments" live=${live} title=${answer?.data && html`<${Verdict} ...${summary(open, agreement.data)} />`}>
+  return html`<${Page} what="Experiments" live=${live} title=${answer?.data && html`<${Verdict} ...${summary(open, agreement.data, live.isFiltered)} />`}>
     ${() => html`
       ${open.map((experiment) => html`<section key=${experiment.ID}>
         <h2><a href="#/experiments/${experiment.ID}">${described(experiment)}</a></h2>
         <${Report} experiment=${experiment} live=${live} />
       </section>`)}
       ${ended.length > 0 && html`<section><h2>Ended</h2><${Some} rows=${ended} step=${50}>${(rows) => html`<${Table} rows=${rows} total=${ended.length} />`}<//></section>`}
-      ${!experiments.length && html`<p class="empty">A chaos experiment injects a short fault into one instance of a service, and measures the effect on its callers.</p>`}
+      ${!experiments.length && html`<${Empty} unit="experiment" live=${live}>A chaos experiment injects a short fault into one instance of a service, and measures the effect on its callers.<//>`}
       <p class="hint">Start one: <code>raftreg chaos start SERVICE maintenance --for 60s</code></p>`}
   <//>`;
 }
 
-function summary(open, agreement) {
+function summary(open, agreement, isFiltered) {
   const about = agreement && allowed(agreement);
-  if (!open.length) return { status: "unknown", text: "No experiment is running", about };
+  if (!open.length) return { status: "unknown", text: "No experiment is running", about, ...(isFiltered && noneVisible("running experiment")) };
   return { status: "running", text: `${count(open.length, "experiment")} running`, about };
 }
 
@@ -89,7 +89,7 @@ export function Experiment({ name }) {
     <${Page} what="Experiment" live=${live} title=${html`<${Verdict} ...${title} />`}>
       ${() => experiment
         ? html`<section><${Report} experiment=${experiment} live=${live} /></section>`
-        : html`<p class="empty">Experiment not found. The registry keeps the last 500.</p>`}
+        : html`<${Empty} unit="such experiment" live=${live}>Experiment not found. The registry keeps the last 500.<//>`}
     <//>`;
 }
 
@@ -114,7 +114,7 @@ function Stop({ id }) {
   const [run, outcome] = useWrites();
   const missing = useLack("operator");
   const lack = token.get() ? "" : missing;
-  const stop = () => run("Stopped: the fault ends within two seconds.", () => ask(path`mesh/chaos/${id}/stop`, { method: "PUT" }));
+  const stop = () => run(() => ask(path`mesh/chaos/${id}/stop`, { method: "PUT" }), { verb: "stopped", done: "Stopped: the fault ends within two seconds." });
   return html`<div class="row">
     <button class="danger" disabled=${lack} title=${lack} onClick=${stop}>Stop</button><${Lack} text=${lack && "needs a token"} />
   </div>${outcome}`;

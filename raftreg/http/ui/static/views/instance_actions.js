@@ -1,65 +1,60 @@
 // What can be done to an instance: maintenance, and its removal. An instance with an agent belongs to that agent.
 
-import { html } from "../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { Asking, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
 import { HOST_CHECK, shellWord } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 
-const checkIdOf = (service) => `_service_maintenance:${service.ID}`;
 const hostCheckOf = (checks) => checks.find((check) => check.CheckID === HOST_CHECK);
 const put = (target, body) => ask(target, { method: "PUT", body: JSON.stringify(body) });
 
-export const isInMaintenance = ({ Service, Checks }) => Checks.some((check) => check.CheckID === checkIdOf(Service));
+/**
+ * Start and end of the maintenance of a host, and of its instance `service` if there is one. `checks` has those of the host.
+ * `isDrained`: the host is in maintenance although no check says so, because its agent has stopped.
+ */
+export function Maintenance({ node, service, checks, isDrained = false }) {
+  const [isOpen, setOpen] = useState(false); // each switch asks for its permission
+  const hasAgent = isDrained || Boolean(hostCheckOf(checks));
+  const has = (id) => checks.some((check) => check.CheckID === id);
+  const isHostOn = isDrained || has("_node_maintenance");
+  const isOn = service && has(checkIdOf(service));
+  return (service || hasAgent) && html`<details class="action maintenance" onToggle=${(event) => setOpen(event.target.open)}><summary>Maintenance</summary>
+    ${isOpen && service && (isOn || !isHostOn) && html`<${Switch} node=${node} service=${service} isOn=${isOn} hasAgent=${hasAgent} />`}
+    ${isOpen && hasAgent && html`<${Switch} node=${node} isOn=${isHostOn} hasAgent />`}
+  </details>`;
+}
 
-/** Start or end of maintenance. The leader refuses the last instances. Without an agent, the check is written to the catalog. */
-export function Maintenance({ entry }) {
-  const { Node: { Node: node }, Service: service } = entry;
-  const [run, outcome] = useWrites();
-  const lack = useLack("service", service.Service);
-  const hasAgent = Boolean(hostCheckOf(entry.Checks));
-  const isOn = isInMaintenance(entry);
-  const check = { Node: node, CheckID: checkIdOf(service) };
-  const change = () => run("", () => {
-    if (hasAgent) return ask(path`drain/${node}?service=${service.ID}`, { method: isOn ? "DELETE" : "PUT" });
+const checkIdOf = (service) => `_service_maintenance:${service.ID}`;
+
+/** The leader refuses the last instances of a service. Without an agent, the check is written to the catalog. */
+function Switch({ node, service, isOn, hasAgent }) {
+  const [run, outcome] = useWrites(isOn);
+  const lack = useLack(...(service ? ["service", service.Service] : ["node", node]));
+  const write = () => {
+    if (hasAgent) return ask(path`drain/${node}` + (service ? path`?service=${service.ID}` : ""), { method: isOn ? "DELETE" : "PUT" });
+    const check = { Node: node, CheckID: checkIdOf(service) };
     if (isOn) return put("catalog/deregister", check);
     const Check = { ...check, Name: "Service Maintenance Mode", ServiceID: service.ID, Status: "critical" };
     return put("catalog/register", { Node: node, SkipNodeUpdate: true, Check });
-  }, isOn);
-  const command = `raftreg maint --${isOn ? "disable" : "enable"} --node ${shellWord(node)} --service ${shellWord(service.ID)}`;
-  return html`<details class="action maintenance"><summary>Maintenance</summary>
-    <${Switch} isOn=${isOn} what=${service.ID} lack=${lack} run=${change} />
-    ${hasAgent && html`<p>Equivalent command:</p><pre class="command">${command}</pre>`}${outcome}
-  </details>`;
+  };
+  const change = () => run(write, { id: isOn, isSeen: (now) => now !== isOn });
+  const what = service ? service.ID : `host ${node}`;
+  const options = service ? ` --service ${shellWord(service.ID)}` : isOn ? "" : " --wait 10m";
+  return html`<div class="row">${isOn
+      ? html`<button disabled=${lack} onClick=${change}>End maintenance of ${what}</button>`
+      : html`<${Asking} label="Start maintenance of ${what}" question="Discovery excludes ${what} until you end maintenance." sure="Start it" lack=${lack} run=${change} />`}
+    <${Lack} text=${lack} /></div>${outcome}
+    ${hasAgent && html`<p>${service || isOn ? "Equivalent command:" : "Before a reboot, wait for open calls and locks:"}</p>
+      <pre class="command">raftreg maint --${isOn ? "disable" : "enable"} --node ${shellWord(node)}${options}</pre>`}`;
 }
-
-/** Start or end of the maintenance of a whole host, which needs an agent. */
-export function HostMaintenance({ node, checks }) {
-  const [run, outcome] = useWrites();
-  const lack = useLack("node", node);
-  const isOn = checks.some((check) => check.CheckID === "_node_maintenance");
-  const change = () => run("", () => ask(path`drain/${node}`, { method: isOn ? "DELETE" : "PUT" }), isOn);
-  return hostCheckOf(checks) && html`<details class="action maintenance"><summary>Maintenance</summary>
-    <${Switch} isOn=${isOn} what=${node} lack=${lack} run=${change} />
-    <p>Before a reboot, wait for open calls and locks:</p>
-    <pre class="command">raftreg maint --enable --node ${shellWord(node)} --wait 10m</pre>${outcome}
-  </details>`;
-}
-
-const Switch = ({ isOn, what, lack, run }) => html`<div class="row">${isOn
-    ? html`<button disabled=${lack} onClick=${run}>End maintenance</button>`
-    : html`<${Asking} label="Start maintenance" question="${what} is excluded from discovery until you end maintenance." sure="Start it" lack=${lack} run=${run} />`}
-  <${Lack} text=${lack} /></div>`;
 
 /** Removal of an instance that is gone for good. A running agent would register it again. */
 export function Gone({ entry: { Node: { Node: node }, Service: service, Checks: checks }, reload }) {
   const [run, outcome] = useWrites();
   const lack = useLack("service", service.Service);
   const command = `raftreg services deregister ${shellWord(service.ID)}`;
-  const remove = () => run("Removed.", async () => {
-    await put("catalog/deregister", { Node: node, ServiceID: service.ID });
-    reload();
-  });
+  const remove = () => run(() => put("catalog/deregister", { Node: node, ServiceID: service.ID }), { verb: "removed", after: reload });
   return html`<details class="action gone"><summary>Deregister</summary>
     ${hostCheckOf(checks)?.Status === "passing"
       ? html`<p>The agent of ${node} would register this instance again. Remove it there:</p><pre class="command">${command}</pre>`

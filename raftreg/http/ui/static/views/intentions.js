@@ -1,12 +1,15 @@
 // Intentions: may one service call another? The answer, and the rules behind it.
 
 import { html } from "../vendor/preact.js";
-import { useWrites } from "../actions.js";
+import { Owner, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
-import { Page, Some, State, count, useLive } from "../parts.js";
+import { Empty, Page, Some, State, count, noneVisible, useLive } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 
 const KIND = "service-intentions";
+
+/** Compare two names as the registry does. */
+const isSame = (a = "", b = "") => a.toLowerCase() === b.toLowerCase();
 
 export function Intentions({ params }) {
   const [source, destination] = [params.get("source") ?? "", params.get("destination") ?? ""];
@@ -36,17 +39,19 @@ export function Intentions({ params }) {
         ${rules.data.length
           ? html`<p class="quiet">The first matching rule applies.</p>
               <${Some} rows=${rules.data}>${(rows) => html`<${Rules} rows=${rows} total=${rules.data.length} />`}<//>`
-          : html`<p class="empty">No rule ${live.isFiltered ? "is visible" : "exists"}. Check a pair of services to create one.</p>`}
+          : html`<${Empty} unit="rule" live=${live}>No rule exists. Check a pair of services to create one.<//>`}
       </section>`}
   <//>`;
 }
 
 function Answer({ source, peer, destination, check, rules }) {
-  const [run, outcome] = useWrites();
-  const lack = useLack("intention", destination);
-  const own = rules.find((rule) => rule.SourceName === source && (rule.SourcePeer ?? "") === peer && rule.DestinationName === destination);
-  const decide = (action) => () => run("", () => write(source, peer, destination, action), `${source} ${peer} ${destination} ${action}`);
-  if (!check.data) return html`<p class="note bad" role="alert">${check.message}</p>`;
+  const ofCalled = rules.filter((rule) => isSame(rule.DestinationName, destination));
+  const own = ofCalled.find((rule) => isSame(rule.SourceName, source) && isSame(rule.SourcePeer ?? "", peer));
+  const stored = (own ?? ofCalled[0])?.DestinationName ?? destination;
+  const [run, outcome] = useWrites(own?.Action ?? null);
+  const lack = useLack("intention", stored);
+  const decide = (action) => () => run(() => write(source, peer, stored, action), { id: action, isSeen: (now) => now === action });
+  if (!check.data) return html`<${Empty} unit="answer" live=${{}} answer=${check} />`;
   const { Allowed: isAllowed, Reason: reason } = check.data;
   return html`
     <p class="answer" role="status">${own?.Permissions?.length && !reason
@@ -58,8 +63,18 @@ function Answer({ source, peer, destination, check, rules }) {
       ${own && html`<button disabled=${lack} title=${lack} onClick=${decide(null)}>Remove the rule for this pair</button>`}
       <${Lack} text=${lack} />
     </div>`}
+    <${Background} key=${stored} destination=${stored} names=${[...new Set([...(["", "local"].includes(peer) ? [source] : []), destination])].filter((each) => each !== "*")} />
     ${!peer && html`<p class="quiet">The answer is for a caller in this datacenter. A rule without a datacenter covers all of them.</p>`}
     ${outcome}`;
+}
+
+/** The owner of the rules for `destination`, and the `names` without an instance: a rule also applies to a mistyped name. */
+function Background({ destination, names }) {
+  const entry = { path: path`config/${KIND}/${destination}`, accept: [404], isPolled: true };
+  const { answers, isFiltered } = useLive(entry, ...names.map((each) => path`health/service/${each}?sidecars`));
+  const missing = names.filter((_, at) => answers?.[at + 1].data?.length === 0);
+  return html`${missing.map((each) => html`<p class="note missing" key=${each}>${isFiltered
+    ? `${noneVisible(`service ${each}`).text}.` : `No service ${each} is registered. Check the spelling.`}</p>`)}<${Owner} entry=${answers?.[0].data} />`;
 }
 
 /**
@@ -70,14 +85,13 @@ async function write(source, peer, destination, action) {
   const target = path`config/${KIND}/${destination}`;
   const { data } = await ask(target, { accept: [404] });
   const entry = data.Kind ? data : { Kind: KIND, Name: destination, Sources: [], ModifyIndex: 0 };
-  const own = entry.Sources.find((each) => each.Name === source && (each.Peer ?? "").toLowerCase() === peer);
-  const others = entry.Sources.filter((each) => each !== own);
-  const Sources = action ? [...others, { ...own, Name: source, Peer: peer || undefined, Action: action }] : others;
+  const { own = [], others = [] } = Object.groupBy(entry.Sources, (each) => (isSame(each.Name, source) && isSame(each.Peer, peer) ? "own" : "others"));
+  const Sources = action ? [...others, { Name: source, Peer: peer || undefined, ...own[0], Action: action }] : others;
   const cas = `cas=${entry.ModifyIndex}`;
   const done = Sources.length
     ? await ask(`config?${cas}`, { method: "PUT", body: JSON.stringify({ ...entry, Sources }) })
     : await ask(`${target}?${cas}`, { method: "DELETE" });
-  return done.data === false ? "Not saved: somebody has changed the rules meanwhile. Please try again." : done.index;
+  return done.data === false ? "somebody has changed the rules meanwhile. Please try again." : done.index;
 }
 
 function Rules({ rows, total }) {

@@ -2,31 +2,36 @@
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Asking, useWrites } from "../actions.js";
-import { ask, path } from "../api.js";
-import { Page, Search, Some, count, useLive } from "../parts.js";
+import { ask, kept, path, token } from "../api.js";
+import { Empty, Page, Search, Some, count, keyAddress, useLive, useSearchText } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 import { Versions } from "./history/versions.js";
 
 const HEX_BYTES_MAX = 1_024;
 const FACTS_MAX = 50; // keys of a list whose size is read; a transaction has at most 64 operations
 const EMPTY = { Value: null, Flags: 0, ModifyIndex: 0 };
+const DRAFT = "draft ";
+
+// Drafts may be secrets, so they are in no storage of the browser, and end with the document.
+addEventListener("beforeunload", (event) => [...kept.keys()].some((name) => name.startsWith(DRAFT)) && event.preventDefault());
 
 export const Keys = () => html`<${Folder} prefix="" />`;
 
 /** The address of a folder ends with a slash, like its keys' common prefix. */
-export const Key = ({ name }) => (name.endsWith("/") ? html`<${Folder} prefix=${name} />` : html`<${Editor} key=${name} name=${name} />`);
+export const Key = ({ name, params }) => (name.endsWith("/") && !params.has("key") ? html`<${Folder} prefix=${name} />` : html`<${Editor} key=${name} name=${name} />`);
 
 /** The keys and folders in a folder. A search finds the keys in all folders below it. */
 function Folder({ prefix }) {
-  const [text, setText] = useState("");
+  const [text, setText] = useSearchText();
   const live = useLive({ path: path`kv/${prefix}?keys` + (text ? "" : "&separator=/"), accept: [404] });
   const found = live.answers?.[0].data;
   const word = text.toLowerCase();
-  const names = Array.isArray(found) ? found.filter((name) => name !== prefix && name.slice(prefix.length).toLowerCase().includes(word)) : [];
-  const entries = useEntries(names.filter((name) => !name.endsWith("/")).slice(0, FACTS_MAX), live.answers?.[0].index);
+  const names = Array.isArray(found) ? found.filter((name) => name.slice(prefix.length).toLowerCase().includes(word)) : [];
+  const isKey = (name) => Boolean(text) || name === prefix || !name.endsWith("/");
+  const entries = useEntries(names.filter(isKey).slice(0, FACTS_MAX), live.answers?.[0].index);
   const create = (event) => {
     event.preventDefault();
-    location.hash = path`#/keys/${prefix + new FormData(event.target).get("name")}`;
+    location.hash = keyAddress(prefix + new FormData(event.target).get("name"));
   };
   return html`<${Way} name=${prefix} />
     <${Page} what="Keys" live=${live} title=${html`<h1 tabindex="-1">${prefix || "Keys"}</h1>`}>
@@ -35,9 +40,9 @@ function Folder({ prefix }) {
           <div class="row"><${Search} text=${text} change=${setText} what="keys" hint="Part of a key's name" /></div>
           ${names.length
             ? html`<${Some} rows=${names}>${(rows) => html`<ul class="list">${rows.map((name) => html`
-                <li key=${name}><a class=${name.endsWith("/") ? "folder" : ""} href=${path`#/keys/${name}`}>${name.slice(prefix.length)}</a>
+                <li key=${name}><a class=${isKey(name) ? "" : "folder"} href=${isKey(name) ? keyAddress(name) : path`#/keys/${name}`}>${name.slice(prefix.length) || `The key ${name} itself`}</a>
                   ${entries.has(name) && html`<span class="quiet">${facts(entries.get(name))}</span>`}</li>`)}</ul>`}<//>`
-            : html`<p class="empty">No key${prefix && " in this folder"} ${text ? "matches this search" : live.isFiltered ? "is visible" : "is stored"}.</p>`}
+            : html`<${Empty} unit=${text ? "such key" : "key"} live=${live}>No key${prefix && " in this folder"} ${text ? "matches this search" : "is stored"}.<//>`}
         </section>
         <section><form class="row" onSubmit=${create}>
           <label>New key ${prefix}<input name="name" required autocomplete="off" autocapitalize="off" /></label>
@@ -77,7 +82,7 @@ function Editor({ name }) {
   return html`<${Way} name=${name} />
     <${Page} what="Key" live=${live} title=${html`<h1 tabindex="-1">${name}</h1>`}>
       ${() => html`<${Form} name=${name} target=${target} newest=${newest} />
-        <${Versions} name=${name} index=${newest.ModifyIndex} show=${formerValue} />`}
+        <${Versions} name=${name} entry=${newest} show=${formerValue} />`}
     <//>`;
 }
 
@@ -86,37 +91,54 @@ function formerValue(entry) {
   return html`<pre class="card">${text ?? hex}</pre><p class="quiet small">${facts(entry)}</p>`;
 }
 
+/** Return the draft of a key, or null, and the function that changes it. The draft stays while the user is in other views. */
+function useDraft(name) {
+  const [, redraw] = useState();
+  const [get, life] = [() => kept.get(DRAFT + name) ?? null, token.life()];
+  return [get(), (change) => {
+    const next = life.aborted ? get() : change(get());
+    if (next) kept.set(DRAFT + name, next);
+    else kept.delete(DRAFT + name);
+    redraw(next);
+  }];
+}
+
 /**
- * The editor. `newest` is the key as the registry has it now; `base` is the version that the user has begun with.
- * While the text is unchanged, the editor follows the registry.
+ * The editor. `newest` is the key as the registry has it now. A draft has the `text`, the `base` version that the user has
+ * begun with, and the value that was last `sent`. Without a draft, the editor follows the registry.
  */
 function Form({ name, target, newest }) {
-  const [base, setBase] = useState(newest);
-  const [draft, setDraft] = useState(null); // null: unchanged
-  const [run, outcome, forget] = useWrites();
+  const [draft, setDraft] = useDraft(name);
+  const [run, outcome, forget] = useWrites(newest);
   const lack = useLack("key", name);
-  const known = draft === null ? newest : base;
   const value = decode(newest.Value);
-  const isOld = draft !== null && newest.ModifyIndex !== base.ModifyIndex;
+  const known = !draft || (newest.ModifyIndex && value.text === draft.sent) ? newest : draft.base;
+  const isOld = newest.ModifyIndex !== known.ModifyIndex;
 
-  /** Send a write with the version that it replaces. The registry refuses it if there is a newer one. */
-  const write = (done, method, query, body) => run(done, async () => {
+  /** Return a write with the version that it replaces. The registry refuses it if there is a newer one. */
+  const write = (method, query, body) => async () => {
     const { data } = await ask(`${target}?cas=${known.ModifyIndex}${query}`, { method, body });
-    if (data !== true) return "Not saved: the key has changed meanwhile, or it is locked";
-    setDraft((now) => (now === draft ? null : now)); // the user may have gone on typing
-  }, `${method} ${body}`);
+    return data === true || "the key has changed meanwhile, or it is locked";
+  };
   const save = (event) => {
     event.preventDefault();
+    const sent = encode(draft?.text ?? "", decode(known.Value).text);
+    setDraft((now) => now && { ...now, base: known, sent });
     // A write without flags and TTL would remove them.
-    write("Saved", "PUT", `&flags=${known.Flags}${known.TTL ? `&ttl=${known.TTL}` : ""}`, encode(draft ?? "", decode(known.Value).text));
+    run(write("PUT", `&flags=${known.Flags}${known.TTL ? `&ttl=${known.TTL}` : ""}`, sent), {
+      id: `PUT ${sent}`,
+      isSeen: (entry) => entry.ModifyIndex > 0 && decode(entry.Value).text === sent,
+      after: () => setDraft((now) => (now?.text === draft?.text ? null : now)), // the user may have gone on typing
+    });
   };
-  const remove = newest.ModifyIndex > 0 && draft === null && html`<${Asking} label="Delete" lack=${lack} run=${() => write("Deleted", "DELETE", "")}
-    question="The value can be restored only if the history keeps it." sure="Delete this key" />`;
+  const remove = newest.ModifyIndex > 0 && !draft && html`<${Asking} label="Delete" lack=${lack} sure="Delete this key"
+    run=${() => run(write("DELETE", ""), { verb: "deleted", isSeen: (entry) => !entry.ModifyIndex })}
+    question=${newest.TTL || newest.Session ? "A key with a TTL or a lock can't be restored." : "The value can be restored only if the history keeps it."} />`;
   const edit = (text) => {
-    if (draft === null) setBase(newest);
     forget();
-    setDraft(text);
+    setDraft((now) => ({ base: newest, ...now, text }));
   };
+  const discard = () => setDraft(() => null);
 
   return html`<section class="editor">
     <p class="quiet">${facts(newest)}</p>
@@ -124,18 +146,18 @@ function Form({ name, target, newest }) {
       <strong>${newest.ModifyIndex ? "Somebody has changed this key meanwhile." : "Somebody has deleted this key meanwhile."}</strong>
       ${newest.ModifyIndex > 0 && html` Its value is now:<pre>${value.text ?? value.hex}</pre>`}
       <div class="row">
-        <button type="button" onClick=${() => setBase(newest)}>Keep my text</button>
-        <button type="button" onClick=${() => setDraft(null)}>Discard my text</button>
+        <button type="button" onClick=${() => setDraft((now) => ({ ...now, base: newest }))}>Keep my text</button>
+        <button type="button" onClick=${discard}>Discard my text</button>
       </div>
     </div>`}
-    ${value.text === null && draft === null
+    ${value.text === null && !draft
       ? html`<p>This value is binary. It can be changed with <code>raftreg kv put</code>.</p><pre class="card">${value.hex}</pre><div class="row">${remove}<${Lack} text=${lack} /></div>`
       : html`<form onSubmit=${save}>
           <label class="unseen" for="value">Value of ${name}</label>
-          <textarea id="value" rows="12" value=${draft ?? value.text} onInput=${(event) => edit(event.target.value)} />
+          <textarea id="value" rows="12" value=${draft?.text ?? value.text} onInput=${(event) => edit(event.target.value)} />
           <div class="row">
-            <button class="main" title=${lack} disabled=${lack || isOld || (draft === null && newest.ModifyIndex > 0)}>Save</button>
-            ${draft !== null && html`<button type="button" onClick=${() => setDraft(null)}>Discard changes</button>`}
+            <button class="main" title=${lack} disabled=${lack || isOld || (!draft && newest.ModifyIndex > 0)}>Save</button>
+            ${draft && html`<button type="button" onClick=${discard}>Discard changes</button>`}
             ${remove}
             <${Lack} text=${lack} />
           </div>

@@ -7,7 +7,7 @@ import { named } from "../cutoff.js";
 import { rate } from "../figures.js";
 import { useGateways } from "../gateways.js";
 import { BOX, graph, keyOf, labelPlaces, namesOf, neighbours, pathOf } from "../layout.js";
-import { Mark, Page, Search, Some, Verdict, count, useLive } from "../parts.js";
+import { Mark, Page, Search, Some, Verdict, count, useLive, useSearchText } from "../parts.js";
 import { ALL, WORDS, statusOf, versionsOf } from "./services.js";
 import { CallTable, Loss, NoCalls, Rate, ServiceLink, isOthers, nameOf } from "./traffic.js";
 
@@ -48,7 +48,7 @@ export function Neighbours({ name }) {
     <${Page} what="Calls" live=${live} title=${html`<div><h1 tabindex="-1">${name}</h1><a href=${path`#/services/${name}`}>Instances and checks</a></div>`}>
       ${() => html`
         <${Drawing} edges=${ways.filter(isNear)} draw=${(now) => neighbours(now, name)} live=${live} services=${services} gateways=${gateways} centre=${name}
-          empty=${html`<${NoCalls} name=${name} hasSidecars=${hasSidecars(services.get(name))} />`} />
+          empty=${html`<${NoCalls} live=${live} answer=${live.answers?.[1]} name=${name} hasSidecars=${hasSidecars(services.get(name))} />`} />
         <section class="columns" id=${TABLE} tabindex="-1">${Object.entries({ Source: "Called by", Destination: "Calls" }).map(([end, title]) => sides[end].length > 0 && html`
           <div key=${end}><h2>${title}</h2>
             <${Some} rows=${sides[end]}>${(rows) => html`<${CallTable} edges=${rows} ends=${{ [end]: "Service" }} view="#/map" />`}<//></div>`)}
@@ -60,14 +60,14 @@ export function Neighbours({ name }) {
 /** The map of all services. A search leaves the services with the word in their name, and their neighbours. */
 export function Graph() {
   const { live, edges: all, ways, services, gateways } = useCalls("mesh/traffic");
-  const [text, setText] = useState("");
+  const [text, setText] = useSearchText();
   const shows = (name) => name.toLowerCase().includes(text.toLowerCase());
   const isFound = (edge) => shows(edge.Source) || shows(edge.Destination);
   const edges = all.filter(isFound);
-  const title = all.length ? html`<${Verdict} ...${verdictOf(all, services)} />` : html`<h1 tabindex="-1">Which services call each other?</h1>`;
-  const empty = ways.length
+  const title = all.length ? html`<${Verdict} ...${verdictOf(all, services, live.isFiltered)} />` : html`<h1 tabindex="-1">Which services call each other?</h1>`;
+  const empty = ways.length && live.answers?.[1].data
     ? html`<p class="empty">No calls match this search.</p>`
-    : html`<${NoCalls} hasSidecars=${[...services.values()].some(hasSidecars)} />`;
+    : html`<${NoCalls} live=${live} answer=${live.answers?.[1]} hasSidecars=${[...services.values()].some(hasSidecars)} />`;
   return html`<${Page} what="Calls" live=${live} title=${title}>
     ${() => html`
       ${ways.length > 0 && html`<div class="tools"><${Search} text=${text} change=${setText} what="the map" hint="Name of a service" /></div>`}
@@ -97,17 +97,17 @@ function Gateways({ sites, outside, shows }) {
 }
 
 /** Name the worst: calls that are not served, then services with failing checks. */
-function verdictOf(edges, services) {
+function verdictOf(edges, services, isFiltered) {
   const names = namesOf(edges);
   const about = `${count(names.length, "service")}, ${rate(sum(edges).PerSecond).replace("/s", " calls a second")} in the last 20 seconds`;
   const bad = Map.groupBy(edges.filter((edge) => edge.level === 2), (edge) => edge.losses[0].word);
   const texts = [...bad].sort().map(([word, rows]) =>
     `to ${named([...new Set(rows.map((edge) => nameOf(edge.Destination)))].sort())} ${word === "errors" ? "fail" : `are ${word}`}`);
   if (texts.length) return { status: "critical", text: `Calls ${texts.join(", calls ")}`, about };
-  const ill = names.filter((name) => services.has(name) && statusOf(services.get(name)) !== "passing");
+  const ill = names.filter((name) => services.has(name) && ["critical", "warning"].includes(statusOf(services.get(name))));
   if (ill.length) return { status: "warning", text: `Checks of ${named(ill)} fail`, about };
   if (edges.some((edge) => edge.level)) return { status: "warning", text: "A few calls fail or are denied", about };
-  return { status: "passing", text: "Calls succeed", about };
+  return { status: "passing", text: isFiltered ? "The visible calls succeed" : "Calls succeed", about };
 }
 
 /**
@@ -129,8 +129,7 @@ function Drawing({ edges, draw, live, services, gateways, centre, empty }) {
   useEffect(() => {
     if (drawn ? !last.current.size : edges.length) redraw();
   }, [live.at, edges.length]);
-  const traffic = live.answers[1];
-  if (!drawn) return html`<div ref=${frame}>${traffic.data ? empty : html`<p class="empty">The traffic can't be read: ${traffic.message}</p>`}</div>`;
+  if (!drawn) return html`<div ref=${frame}>${empty}</div>`;
 
   const free = (width - FRAME - drawn.layers * BOX.width) / Math.max(1, drawn.layers - 1);
   const left = (layer) => layer * (BOX.width + Math.min(FREE.max, Math.max(FREE.min, Math.floor(free))));
@@ -216,7 +215,7 @@ function Box({ node, left, service, gateways, isCentre, isCaller, isOff, activat
   const text = html`
     <strong><${Mark} status=${status} />${service && html`<span class="unseen">${WORDS[status]}: </span>`}<span class="name">${nameOf(node.name)}</span>
       <span class="versions">${versions}</span></strong>
-    <span class="quiet">${service ? `${service.Passing} of ${service.Passing + service.Warning + service.Critical} healthy` : "no known instance"}</span>
+    <span class="quiet">${service ? healthOf(service) : "no known instance"}</span>
     ${hosts.length ? html`<span class="hosts"><span>${hosts[0]}</span>${hosts.length > 1 && ` +${hosts.length - 1}`}</span>` : calls && html`<span class="quiet">${!calls.length && isCaller ? "only calls others" : html`<${Rate} rows=${calls} />`}</span>`}`;
   const place = {
     class: `box ${status} ${role} ${isCentre ? "centre" : ""} ${isOff ? "off" : ""}`, title: node.name, style: { left: `${left}px`, top: `${node.y - BOX.height / 2}px` },
@@ -226,6 +225,9 @@ function Box({ node, left, service, gateways, isCentre, isCaller, isOff, activat
     ? html`<div ...${place}>${text}</div>`
     : html`<a href=${path`#/map/${node.name}`} ...${place}>${text}</a>`;
 }
+
+const healthOf = ({ Passing, Warning, Critical, Maintenance }) =>
+  (Maintenance && Maintenance === Critical && !Warning ? `${Passing} up, ${Maintenance} maintenance` : `${Passing} of ${Passing + Warning + Critical} healthy`);
 
 function Legend({ more, units: [first, second, seconds] }) {
   const left = [more[0] && count(more[0], `more ${first}`), more[1] && count(more[1], `more ${second}`, seconds && `more ${seconds}`)].filter(Boolean);

@@ -19,17 +19,17 @@ export function Start({ service, started }) {
   const preview = (event) => {
     event.preventDefault();
     const version = new FormData(event.target).get("version").trim();
-    run("", async () => {
+    run(async () => {
       const body = await bodyOf(service, version);
       const { data } = await ask(`${target}?dry-run`, { method: "PUT", body });
       setPlan({ version, body, forecast: data });
-    }, `plan ${version}`);
+    }, { verb: "planned", done: "", id: `plan ${version}` });
   };
-  const start = () => run("", async () => {
+  const start = () => run(async () => {
     await ask(target, { method: "PUT", body: plan.body });
     setPlan(null);
     started();
-  });
+  }, { verb: "started" });
   return html`<section><h2>New rollout</h2>
     <form class="row" onSubmit=${preview} onInput=${() => setPlan(null)}>
       <label>Version <input name="version" list="versions" required placeholder="v2" autocomplete="off" autocapitalize="off" /></label>

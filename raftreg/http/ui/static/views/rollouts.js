@@ -5,7 +5,7 @@ import { Asking, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
 import { Charts } from "../chart.js";
 import { ago, duration, moment, percent } from "../figures.js";
-import { Page, Some, State, Verdict, count, useLive } from "../parts.js";
+import { Empty, Page, Some, State, Verdict, count, noneVisible, useLive } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 import { Start } from "./rollout_start.js";
 
@@ -22,22 +22,22 @@ export function Rollouts() {
   const rollouts = (live.answers?.[0].data ?? []).toSorted((a, b) => b.Revision - a.Revision);
   const running = rollouts.filter(runs);
   const ended = rollouts.filter((rollout) => !runs(rollout));
-  return html`<${Page} what="Rollouts" live=${live} title=${live.answers?.[0].data && html`<${Verdict} ...${summary(running)} />`}>
+  return html`<${Page} what="Rollouts" live=${live} title=${live.answers?.[0].data && html`<${Verdict} ...${summary(running, live.isFiltered)} />`}>
     ${() => html`
       ${running.length > 0 && html`<section><h2>Running</h2><${Table} rows=${running} /></section>`}
       ${ended.length > 0 && html`<section><h2>Ended</h2><${Some} rows=${ended}>${(rows) => html`<${Table} rows=${rows} />`}<//></section>`}
-      ${!rollouts.length && html`<p class="empty">A canary rollout shifts traffic to a new version in steps, and rolls back if that version is worse.</p>`}
+      ${!rollouts.length && html`<${Empty} unit="rollout" live=${live}>A canary rollout shifts traffic to a new version in steps, and rolls back if that version is worse.<//>`}
       <section><form class="row" onSubmit=${choose}>
         <label>Service <input name="service" required placeholder="api" autocapitalize="off" /></label><button>New rollout</button>
       </form></section>`}
   <//>`;
 }
 
-function summary(running) {
+function summary(running, isFiltered) {
   const paused = running.filter(({ State: state }) => state === "paused").length;
   if (paused) return { status: "warning", text: `${count(paused, "rollout")} paused`, about: "Waiting for somebody to resume, promote or undo" };
   if (running.length) return { status: "running", text: `${count(running.length, "rollout")} running` };
-  return { status: "unknown", text: "No rollout is running" };
+  return isFiltered ? noneVisible("running rollout") : { status: "unknown", text: "No rollout is running" };
 }
 
 function Table({ rows }) {
@@ -56,7 +56,7 @@ export function Rollout({ name }) {
   const live = useLive({ path: path`mesh/rollouts/${name}`, accept: [404] }, { path: path`mesh/rollouts/${name}/history`, accept: [404] });
   const [answer, history] = live.answers ?? [];
   const rollout = answer?.data?.Service && answer.data;
-  const title = rollout ? headline(rollout, history.data?.[0]) : { status: "unknown", text: name, about: answer && "No rollout yet" };
+  const title = rollout ? headline(rollout, history.data?.[0]) : { status: "unknown", text: name, about: answer?.data && "No rollout yet" };
   return html`
     <p class="path"><a href="#/rollouts">Rollouts</a></p>
     <${Page} what="Rollout" live=${live} title=${html`<${Verdict} ...${title} />`}>
@@ -83,11 +83,17 @@ function headline({ Service, New, State: state, Share, Step, Steps, StepSeconds,
 /** The steps, and the commands that are possible now. */
 function Progress({ rollout }) {
   const { Service, New, State: state, Step, Steps } = rollout;
-  const [run, outcome] = useWrites();
+  const [run, outcome] = useWrites({ state, Step });
   const lack = useLack("service", Service);
   const isRunning = runs(rollout);
   const next = state !== "watching" && Steps[Step]; // steps count from 1
-  const send = (command, done) => () => run(done, () => ask(`${path`mesh/rollouts/${Service}`}/${command}`, { method: "PUT" }));
+  const results = {
+    pause: (now) => now.state === "paused", resume: (now) => now.state !== "paused", undo: (now) => now.state === "undone", "promote?full": (now) => now.state === "done",
+  };
+  const send = (command, done) => () => run(
+    () => ask(`${path`mesh/rollouts/${Service}`}/${command}`, { method: "PUT" }),
+    { verb: "applied", done, isSeen: results[command] ?? ((now) => now.Step === Step + 1) },
+  );
   const button = (label, command, done) => html`<button disabled=${lack} title=${lack} onClick=${send(command, done)}>${label}</button>`;
   return html`<section>
     <ol class="steps" aria-label="Calls to ${New}">${Steps.map((share, at) => html`

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Refusal, ask, path } from "../api.js";
-import { Asking, Warnings, useWrites } from "../actions.js";
+import { Asking, Owner, Warnings, useWrites } from "../actions.js";
 import { ownedLike } from "../difference.js";
 import { ago, moment } from "../figures.js";
 import { count, shellWord, subsetOf } from "../parts.js";
@@ -27,37 +27,37 @@ export const isRouted = (splitter, changes) => splitter !== null || changes.some
  * Card with the split of a service.
  *
  * `splitter` is its service-splitter, or null. `changes` are the newest changes of its routing, `calls` the
- * `Instances` of the traffic. `reload` is called after a write. `isEditing` opens the form.
+ * `Instances` of the traffic, `versions` those of the instances. `reload` is called after a write.
+ * `isEditing` opens the form.
  */
-export function Routing({ name, splitter, changes, calls, version, reload, isEditing, edit }) {
-  const [run, outcome] = useWrites();
+export function Routing({ name, splitter, changes, calls, versions, reload, isEditing, edit }) {
+  const [run, outcome] = useWrites({ revision: changes[0]?.Revision, legs: changes.find((row) => row.Kind === SPLITTER)?.Splits });
   const lack = useLack("service", name);
   const undo = useUndo(name, changes[0]?.Revision);
-  const takeBack = () => run("Undone.", async () => {
-    const done = await ask(path`mesh/rollback/${name}?cas=${undo.LastChange}`, { method: "PUT" });
-    reload();
-    return done.index;
-  });
-  const save = (Operations) => run("The new split is active.", async () => {
-    const done = await ask("mesh/config", { method: "PUT", body: JSON.stringify({ Operations }) });
-    edit(false);
-    reload();
-    return done.index;
-  }, JSON.stringify(Operations));
+  const put = (to, body) => async () => (await ask(to, { method: "PUT", body }).finally(reload)).index;
+  const hasSplit = (entry) => ({ legs }) => shares(legs ?? [], name) === shares(entry?.Splits ?? [], name);
+  const takeBack = () => {
+    const split = undo.Changes.find((change) => change.Kind === SPLITTER);
+    run(put(path`mesh/rollback/${name}?cas=${undo.LastChange}`), { verb: "undone", isSeen: split && hasSplit(split.Entry) });
+  };
+  const save = (Operations) => {
+    const body = JSON.stringify({ Operations });
+    run(put("mesh/config", body), { id: body, done: "Saved: the new split is active.", isSeen: hasSplit(Operations.at(-1).Write), after: () => edit(false) });
+  };
   // The undo arrives later, so it comes last: it must not take the place of a button under the pointer.
   return html`<section class="card routing" aria-label="Routing">
     ${splitter
       ? html`<${Split} legs=${splitter.Splits} name=${name} calls=${calls} />`
       : html`<div><h2>Traffic split</h2><p class="quiet">The calls to ${name} are not split.</p></div>`}
     ${isEditing
-      ? html`<${Editor} name=${name} splitter=${splitter} version=${version} save=${save} cancel=${() => edit(false)} />`
+      ? html`<${Editor} name=${name} splitter=${splitter} versions=${versions} save=${save} cancel=${() => edit(null)} />`
       : html`<div class="row">
           <button disabled=${lack} onClick=${() => edit(true)}>${splitter ? "Change the split…" : "Split the calls…"}</button>
           ${undo?.IsOfRollout && html`<a href=${path`#/rollouts/${name}`}>A rollout made the last change</a>`}
           ${undo && !undo.IsOfRollout && html`<${Undo} changes=${undo.Changes} name=${name} lack=${lack} run=${takeBack} />`}
           <${Lack} text=${lack} />
         </div>`}
-    ${outcome}
+    <${Owner} entry=${splitter} />${outcome}
     ${changes.length > 0 && html`<${History} changes=${changes} />`}
   </section>`;
 }
@@ -118,14 +118,14 @@ function History({ changes }) {
 }
 
 /** Form for a new split. `base` is the splitter that the user has begun with: a newer one is not overwritten. */
-function Editor({ name, splitter, version, save, cancel }) {
+function Editor({ name, splitter, versions, save, cancel }) {
   const [base, setBase] = useState(splitter);
   const [legs, setLegs] = useState(null);
   const [defaults, setDefaults] = useState(null); // the entry to write first, if the calls are not HTTP yet
   const [error, setError] = useState("");
   useEffect(() => {
     const end = new AbortController();
-    Promise.all([readLegs(name, base, end.signal), readDefaults(name, end.signal)]).then(
+    Promise.all([readLegs(name, base, versions, end.signal), readDefaults(name, end.signal)]).then(
       ([parts, entry]) => {
         setLegs(parts);
         setDefaults(entry);
@@ -139,7 +139,7 @@ function Editor({ name, splitter, version, save, cancel }) {
   const back = html`<button type="button" onClick=${cancel}>Cancel</button>`;
   if (error) return html`<p class="note bad" role="alert">${error}</p><div class="row">${back}</div>`;
   if (!legs) return null;
-  if (legs.length < 2) return html`<${Subsets} name=${name} version=${version} /><div class="row">${back}</div>`;
+  if (legs.length < 2) return html`<${Subsets} name=${name} version=${versions.at(-1)} /><div class="row">${back}</div>`;
   const left = WHOLE - legs.reduce((sum, leg) => sum + hundredths(leg), 0);
   const change = (at, text) => setLegs(legs.map((leg, other) => {
     if (at === other) return { ...leg, text };
@@ -147,7 +147,12 @@ function Editor({ name, splitter, version, save, cancel }) {
     return legs.length === 2 && rest >= 0 && rest <= WHOLE ? { ...leg, text: String(rest / 100) } : leg;
   }));
   const Splits = legs.filter((leg) => leg.isOld || hundredths(leg)).map((leg) => ({ ...leg.fields, Weight: hundredths(leg) / 100 }));
-  const operations = [...(defaults ? [writing(defaults)] : []), writing({ ...(base ?? ownedLike({}, legs[0].resolver)), Kind: SPLITTER, Name: name, Splits })];
+  const added = legs.filter((leg) => leg.filter);
+  const { resolver } = legs.at(-1);
+  const subsets = added.length > 0 && {
+    ...resolver, Subsets: { ...resolver.Subsets, ...Object.fromEntries(added.map((leg) => [leg.fields.ServiceSubset, { Filter: leg.filter }])) },
+  };
+  const operations = [defaults, subsets, { ...(base ?? ownedLike({}, resolver)), Kind: SPLITTER, Name: name, Splits }].filter(Boolean).map(writing);
   const submit = (event) => {
     event.preventDefault();
     save(operations);
@@ -164,6 +169,7 @@ function Editor({ name, splitter, version, save, cancel }) {
       ${leg.healthy !== undefined && html`<span class=${leg.healthy || !hundredths(leg) ? "quiet" : "bad"}>
         ${leg.healthy ? count(leg.healthy, "healthy instance") : `no healthy instance${hundredths(leg) ? ": its calls fail" : ""}`}</span>`}
     </label>`)}
+    ${subsets && html`<p class="quiet">Saving defines subsets by the version of the instances. Instances of other versions get no calls.</p>`}
     ${base?.Splits.some((leg) => leg.Raftreg) && html`<p class="quiet">A rollout made this split. If it still runs, your change ends it.</p>`}
     ${defaults && html`<label class="agreement"><input type="checkbox" required /> <span>${name} speaks HTTP. Only HTTP traffic can be split, so saving sets its protocol to http.</span></label>`}
     ${isOld && html`<p class="note" role="alert">Somebody has changed the split meanwhile. <button type="button" onClick=${beginAnew}>Load the current split</button></p>`}
@@ -180,18 +186,27 @@ const writing = (entry) => ({ Write: entry, Cas: entry.ModifyIndex ?? 0 });
 
 const hundredths = ({ text }) => Math.round(Number(text) * 100);
 
-/** Return the parts of a split: those of the present one, and the other subsets of the service with their resolver. */
-async function readLegs(name, splitter, signal) {
+/**
+ * Return the parts of a split: those of the present one, and the other subsets of the service with their resolver. If these
+ * are too few, the `versions` of the instances follow, each with the `filter` of its new subset.
+ */
+async function readLegs(name, splitter, versions, signal) {
   const { data } = await ask(path`config/${RESOLVER}/${name}`, { accept: [404], signal });
-  const { Subsets = {}, DefaultSubset } = data; // a text if there is no resolver
+  const resolver = data.Kind ? data : ownedLike({ Kind: RESOLVER, Name: name }, splitter);
+  const { Subsets = {}, DefaultSubset } = resolver;
   // The mark of a rollout is left out: it compares only its own splits.
   const legs = (splitter?.Splits ?? []).map(({ Raftreg, Weight = 0, ...fields }) => ({ fields, text: String(Weight), isOld: true }));
   const known = new Set(legs.filter(({ fields }) => !fields.Service || fields.Service === name).map(({ fields }) => fields.ServiceSubset));
-  for (const ServiceSubset of Object.keys(Subsets)) if (!known.has(ServiceSubset)) legs.push({ fields: { ServiceSubset }, text: "0", resolver: data });
+  for (const ServiceSubset of Object.keys(Subsets)) if (!known.has(ServiceSubset)) legs.push({ fields: { ServiceSubset }, text: "0", resolver });
+  const offered = legs.length < 2 ? new Map(versions.map(subsetOf).map((each) => [each.name, each.filter])) : [];
+  for (const [ServiceSubset, filter] of offered) {
+    const exists = Object.entries(Subsets).some(([other, { Filter }]) => other === ServiceSubset || Filter === filter);
+    if (ServiceSubset && !exists) legs.push({ fields: { ServiceSubset }, text: "0", resolver, filter });
+  }
   if (!splitter && legs.length) (legs.find(({ fields }) => fields.ServiceSubset === DefaultSubset) ?? legs[0]).text = "100";
   await Promise.all(legs.slice(0, SUBSETS_MAX).map(async (leg) => {
     const subset = !leg.fields.Service || leg.fields.Service === name ? Subsets[leg.fields.ServiceSubset] : null;
-    if (subset) leg.healthy = await healthy(name, subset.Filter ?? "", signal);
+    if (subset || leg.filter) leg.healthy = await healthy(name, leg.filter ?? subset.Filter ?? "", signal);
   }));
   return legs;
 }

@@ -2,38 +2,37 @@
 
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { ask, path } from "../api.js";
-import { Labels, LongBody, Page, Search, State, Verdict, count, useLive } from "../parts.js";
+import { Empty, Labels, LongBody, Page, Search, State, Verdict, count, noneVisible, useLive, useSearchText } from "../parts.js";
 import { Problems, awayText, isAlarm, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 
 const MATCHES_MAX = 1_000; // on a page of the API
 const SERVERS = "consul"; // the service of the registry's servers; its version is that of Consul's API
-const ORDER = { critical: 0, warning: 1, passing: 2 };
+const ORDER = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
+const WORDS_MAX = 5; // that the registry looks for in instances
+/** Signs of a filter: quotes, or an operator. */
+const FILTER = /["`]|[=!]=|\s(in|contains|matches)\s+\S|\sis\s+(not\s+)?empty/;
 const NONE = [];
 /** Each service with the checks of its sidecars. */
 export const ALL = { path: "health/services?sidecars", key: (service) => service.Name };
 
 /**
  * "critical": no instance can take calls. One failing instance of ten is no outage. A service with `trouble` is
- * degraded, whatever its checks say.
+ * degraded, whatever its checks say. Instances in maintenance do not fail, though the API counts them as critical.
  */
-export function statusOf(service) {
-  if (service.Critical && !service.Passing && !service.Warning) return "critical";
-  return service.Critical || service.Warning || service.trouble ? "warning" : "passing";
+export function statusOf({ Passing, Warning, Critical, Maintenance = 0, trouble }) {
+  if (Critical && !Passing && !Warning) return Critical > Maintenance ? "critical" : "maintenance";
+  return Critical > Maintenance || Warning || trouble ? "warning" : "passing";
 }
 
-export const WORDS = { critical: "critical", warning: "degraded", passing: "healthy" };
+export const WORDS = { critical: "critical", warning: "degraded", maintenance: "maintenance", passing: "healthy" };
 
 export const versionsOf = ({ Name, Meta }) => (Name === SERVERS ? NONE : (Meta.version ?? NONE));
 
-export function Services({ params, datacenters }) {
-  const [text, setText] = useState(params.get("filter") ?? "");
+export function Services({ datacenters }) {
+  const [text, change] = useSearchText();
   const live = useLive(ALL, "operator/usage");
   const [all, usage] = live.answers ?? [];
   const search = useSearch(text.trim(), all?.index);
-  const change = (value) => {
-    setText(value);
-    history.replaceState(null, "", value ? path`#/services?filter=${value}` : "#/services");
-  };
   const services = all?.data ?? NONE;
   const problems = useProblems();
   const troubles = useTroubles(problems.rows);
@@ -48,7 +47,7 @@ export function Services({ params, datacenters }) {
         ${search.message && html`<div class="note" role="alert">${search.message}</div>`}
         ${shownBad.length > 0 && html`<${Table} title="Needs attention" rows=${shownBad} />`}
         ${shownGood.length > 0 && html`<${Table} title=${problems.isWhole ? "Healthy" : "Checks pass"} rows=${shownGood} isSure=${problems.isWhole} />`}
-        ${!shownBad.length && !shownGood.length && html`<${Nothing} text=${text} isFiltered=${live.isFiltered} />`}`}
+        ${!shownBad.length && !shownGood.length && html`<${Nothing} text=${text} live=${live} />`}`}
     <//>`;
 }
 
@@ -70,32 +69,27 @@ function sorted(services, troubles, holds) {
 
 /**
  * Search services. Returns `holds`, which selects them, and a `message`. The registry evaluates a filter, and looks for
- * a word in the instances, at first and after each change of `index`. If it refuses a filter, the last search holds.
+ * each word in the instances, at first and after each change of `index`. If it refuses a filter, the last search holds.
  */
 function useSearch(text, index) {
-  const isFilter = /[\s"`]/.test(text);
-  const [found, setFound] = useState({ word: isFilter ? "" : text, names: NONE, message: "" });
+  const words = FILTER.test(text) ? null : text.toLowerCase().split(/\s+/);
+  // A service must meet each term: by its own fields with the `word`, or by being among the `names`.
+  const termsOf = (pages = []) => (words ?? [null]).map((word, at) => ({ word, names: new Set(pages[at]?.Services.map((row) => row.Name)) }));
+  const [found, setFound] = useState({ text, terms: words ? termsOf() : NONE });
   useEffect(() => {
-    const word = isFilter ? null : text;
-    if (!isFilter) setFound((old) => (old.word === word ? { ...old, message: "" } : { word, names: NONE, message: "" }));
+    if (words) setFound((old) => (old.text === text ? { ...old, message: "" } : { text, terms: termsOf() }));
     if (!text) return undefined;
     const end = new AbortController();
-    ask(path`health/services?sidecars&page-size=${MATCHES_MAX}&${isFilter ? "filter" : "search"}=${text}`, { signal: end.signal }).then(
-      ({ data }) => setFound({ word, ...matchesOf(data) }),
+    const queries = words?.slice(0, WORDS_MAX).map((word) => path`search=${word}`) ?? [path`filter=${text}`];
+    const read = async (query) => (await ask(`health/services?sidecars&page-size=${MATCHES_MAX}&${query}`, { signal: end.signal })).data;
+    Promise.all(queries.map(read)).then(
+      (pages) => setFound({ text, terms: termsOf(pages), message: pages.some((page) => page.After) && "There may be more services that match." }),
       (error) => end.signal.aborted || setFound((old) => ({ ...old, message: error.message })),
     );
     return () => end.abort();
   }, [text, text && index]);
-  const holds = useMemo(() => {
-    const names = new Set(found.names);
-    return (service) => names.has(service.Name) || (found.word !== null && hasWord(service, found.word.toLowerCase()));
-  }, [found]);
+  const holds = useMemo(() => (service) => found.terms.every(({ word, names }) => names.has(service.Name) || (word !== null && hasWord(service, word))), [found]);
   return { holds, message: found.message };
-}
-
-/** Return `names` and `message` of a search. */
-function matchesOf({ Services: rows, After }) {
-  return { names: rows.map((row) => row.Name), message: After && "There may be more services that match." };
 }
 
 /** Look for a word in the name and the versions, and for a whole tag. */
@@ -111,23 +105,21 @@ const worstFirst = (a, b) => ORDER[statusOf(a)] - ORDER[statusOf(b)] || shareOf(
 
 /** Say in one sentence whether anything is wrong, and in a second one what the sentence is about. */
 function verdictOf(bad, all, usage, isFiltered, problems) {
-  const critical = bad.filter((service) => statusOf(service) === "critical").length;
-  const degraded = bad.length - critical;
+  const [critical, degraded, paused] = ["critical", "warning", "maintenance"].map((status) => bad.filter((service) => statusOf(service) === status).length);
   const [size] = Object.values(usage?.Usage ?? {});
   const about = size && `${count(size.BillableServiceInstances, "service instance")} on ${count(size.Nodes, "node")}${awayText(problems.hosts)}`;
-  const listed = verdictOfList(problems, "All services are healthy");
-  if (isFiltered && !all.length) return { status: "unknown", text: "No service is visible" };
+  const listed = verdictOfList(problems, `All ${isFiltered ? "visible " : ""}services are healthy`);
+  if (isFiltered && !all.length) return noneVisible("service");
   if (!bad.length) return { ...listed, about };
-  const text = critical ? `${count(critical, "service")} critical${degraded ? `, ${degraded} degraded` : ""}` : `${count(degraded, "service")} degraded`;
+  const text = [[critical, "critical"], [degraded, "degraded"], [paused, "in maintenance"]].filter(([number]) => number)
+    .map(([number, word], at) => `${at ? number : count(number, "service")} ${word}`).join(", ");
   if (problems.rows.some(isTrouble)) return { status: "critical", text: `${text}; ${listed.text}`, about };
-  return { status: critical ? "critical" : "warning", text, about };
+  return { status: critical ? "critical" : degraded ? "warning" : "maintenance", text, about };
 }
 
-function Nothing({ text, isFiltered }) {
-  if (text) return html`<p class="empty">No service matches this search.</p>`;
-  if (isFiltered) return html`<p class="empty">No service is visible.</p>`;
-  return html`<p class="empty">No service is registered. Register one: <code>raftreg services register --name web --port 8080</code></p>`;
-}
+const Nothing = ({ text, live }) => html`<${Empty} unit=${text ? "such service" : "service"} live=${live}>${text
+  ? "No service matches this search."
+  : html`No service is registered. Register one: <code>raftreg services register --name web --port 8080</code>`}<//>`;
 
 function Table({ title, rows, isSure }) {
   return html`<section>
@@ -154,8 +146,8 @@ function Row({ service, at, isSure }) {
 }
 
 /** The instances by health, as a bar and as text. */
-function Instances({ service }) {
-  const parts = [["critical", service.Critical], ["warning", service.Warning], ["passing", service.Passing]].filter(([, number]) => number);
+function Instances({ service: { Passing, Warning, Critical, Maintenance = 0 } }) {
+  const parts = [["critical", Critical - Maintenance], ["warning", Warning], ["maintenance", Maintenance], ["passing", Passing]].filter(([, number]) => number);
   return html`<span class="instances">
     <span class="bar" aria-hidden="true">${parts.map(([status, number]) => html`<i key=${status} class=${status} style=${{ flexGrow: number }} />`)}</span>
     <span>${parts.map(([status, number]) => `${number} ${status}`).join(", ")}</span>

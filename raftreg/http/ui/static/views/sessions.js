@@ -3,13 +3,13 @@
 import { html } from "../vendor/preact.js";
 import { path } from "../api.js";
 import { span } from "../figures.js";
-import { HOST_CHECK, Page, Some, count, useLive } from "../parts.js";
+import { Empty, HOST_CHECK, Page, Some, count, useLive } from "../parts.js";
 
 export function Sessions() {
   const live = useLive("session/list");
   return html`<${Page} what="Sessions" live=${live}>${([{ data }]) => html`<section>${data.length
     ? html`<h2>${count(data.length, "session")}</h2><${Some} rows=${data}>${(rows) => html`<${Table} rows=${rows} total=${data.length} />`}<//>`
-    : html`<p class="empty">No session ${live.isFiltered ? "is visible" : "exists"}. Programs create one to hold a lock: <code>raftreg lock</code></p>`}
+    : html`<${Empty} unit="session" live=${live}>No session exists. Programs create one to hold a lock: <code>raftreg lock</code><//>`}
   </section>`}<//>`;
 }
 

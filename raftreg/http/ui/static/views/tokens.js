@@ -1,9 +1,9 @@
 // Tokens of access control with their permissions. Secrets are never shown.
 
-import { html, useState } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { CALLER } from "../api.js";
 import { moment } from "../figures.js";
-import { Labels, Page, Search, Some, count, useLive } from "../parts.js";
+import { Labels, Page, Search, Some, count, useLive, useSearchText } from "../parts.js";
 
 export function Tokens() {
   const mode = useLive(CALLER).answers?.[0].data?.AccessControl ?? "off";
@@ -24,7 +24,7 @@ const grants = ({ Policies, Roles, ServiceIdentities, NodeIdentities, TemplatedP
 ];
 
 function List({ tokens }) {
-  const [text, setText] = useState("");
+  const [text, setText] = useSearchText();
   const shown = tokens.filter((row) => [row.Description, row.AccessorID, ...grants(row)].join("\n").toLowerCase().includes(text.toLowerCase()));
   return html`
     <div class="row spread"><h2>${count(tokens.length, "token")}</h2><${Search} text=${text} change=${setText} what="tokens" hint="Description, id or policy" /></div>

@@ -4,7 +4,7 @@ import { html } from "../vendor/preact.js";
 import { path } from "../api.js";
 import { severity, sum } from "../calls.js";
 import { duration, percent, rate } from "../figures.js";
-import { count, shellWord } from "../parts.js";
+import { Empty, count, shellWord } from "../parts.js";
 
 const CLASSES = ["", "warning", "critical"];
 
@@ -42,11 +42,17 @@ export function CallTable({ edges, ends, view = "#/services", breakers = [] }) {
         : html`<th key=${end} scope="row"><${ServiceLink} view=${view} name=${edge[end]} />
             <div class="small"><${Refusals} edge=${edge} /><${Breaker} edge=${edge} breakers=${breakers} /></div></th>`))}
       <td>${rate(edge.PerSecond)}</td>
-      <td class=${errorClass(edge.ErrorShare)}>${percent(edge.ErrorShare)}</td>
+      <td class=${CLASSES[sum([edge]).level]}>${unserved(edge).map((text) => html`<div class="loss">${text}</div>`)}</td>
       <td class=${wide}>${duration(edge.P50Ms)}</td><td class=${wide}>${duration(edge.P99Ms)}</td>
       <td class="wide">${rate((edge.Retries * edge.PerSecond) / edge.Count)}</td>
     </tr>`)}</tbody>
   </table>`;
+}
+
+/** Return the shares of a row's calls that were not served: "2 %" for errors alone, else each kind with its word. */
+function unserved(edge) {
+  const { losses } = sum([edge]);
+  return losses.every(({ word }) => word === "errors") ? [percent(edge.ErrorShare)] : losses.map(({ word, share }) => `${percent(share)} ${word}`);
 }
 
 /** The calls that the mesh itself has not let through. Denied ones lead to the intention. */
@@ -67,9 +73,9 @@ function Breaker({ edge, breakers }) {
 }
 
 /** What stands in place of the calls if there are none. `name`: the service that the view is about, if any. */
-export const NoCalls = ({ name, hasSidecars }) => html`<p class="empty">${hasSidecars
+export const NoCalls = ({ live, answer, name, hasSidecars }) => html`<${Empty} unit="call" live=${live} answer=${answer}>${hasSidecars
   ? "No calls in the last 20 seconds."
-  : html`${name ? `${name} has no` : "No service has a"} sidecar, and no client reports calls. Start one: <code>raftreg proxy --service ${shellWord(name ?? "web")}</code>`}</p>`;
+  : html`${name ? `${name} has no` : "No service has a"} sidecar, and no client reports calls. Start one: <code>raftreg proxy --service ${shellWord(name ?? "web")}</code>`}<//>`;
 
 /** A kind of calls that were not served, as `sum` returns it: "10 % denied". */
 export const Loss = ({ word, share }) => html`<span class=${errorClass(share)}>${percent(share > 0.1 && share < 0.99 ? Math.round(share * 100) / 100 : share)} ${word}</span>`;

@@ -3,13 +3,13 @@
 import { html } from "../../vendor/preact.js";
 import { path } from "../../api.js";
 import { moment } from "../../figures.js";
-import { Page, Some, State } from "../../parts.js";
+import { Empty, Page, Some, State, isMaintenance } from "../../parts.js";
 import { Gaps, Time, readPast, useRead } from "./reads.js";
 
 /** Status and word of the states that need a reason, in the order of the table. */
 const STATES = {
   out: ["critical", "out"], "no-mesh": ["warning", "no mesh calls"], warning: ["warning", "warning"], removed: ["unknown", "removed"],
-  replaced: ["unknown", "replaced"],
+  replaced: ["unknown", "replaced"], maintenance: ["maintenance", "maintenance"],
 };
 
 /** Return the row for the addresses that an instance has replaced, if there are any. */
@@ -19,7 +19,7 @@ const replacedBy = ({ Node, ID, Replaced }) => (Replaced?.length
 
 /** `why` is the answer of /v1/history/why. */
 export function Reasons({ why: { Instances, MoreRemoved, Gaps: gaps, Problem } }) {
-  const all = [...Instances, ...Instances.flatMap(replacedBy)];
+  const all = [...Instances.map((row) => (row.State === "out" && row.Reasons.some(isMaintenance) ? { ...row, State: "maintenance" } : row)), ...Instances.flatMap(replacedBy)];
   const rows = Object.keys(STATES).flatMap((state) => all.filter((row) => row.State === state));
   return rows.length > 0 && html`<section class="reasons"><h2>Why instances are out or degraded</h2>
     <${Some} rows=${rows} step=${10}>${(shown) => html`<table class="cards">
@@ -65,6 +65,6 @@ export function Past({ name, at, children }) {
       <${TimeSelector} name=${name} at=${at} /></div>
     <${Page} what="Instances" live=${live} title=${html`<h1 tabindex="-1">${name}, ${when}</h1>`}>
       ${() => html`<${Gaps} gaps=${answer.gaps} />
-        ${answer.data.length ? children(answer.data) : html`<p class="empty">No instance is ${answer.isFiltered ? "visible" : "recorded"} for that time.</p>`}`}
+        ${answer.data.length ? children(answer.data) : html`<${Empty} unit="instance" live=${live}>No instance is recorded for that time.<//>`}`}
     <//>`;
 }

@@ -3,7 +3,6 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { ask } from "../../api.js";
 import { moment } from "../../figures.js";
-import { useToken } from "../../parts.js";
 
 const RETRY_MS = 1_000;
 const ATTEMPTS_MAX = 5;
@@ -41,24 +40,23 @@ export async function readChanges(query, signal, known = { Changes: [], Gaps: []
 }
 
 /**
- * Return the result of `load(signal)`, or its Refusal; null before the first result. It is called again when the token or
- * one of `inputs` changes, and during an outage.
+ * Return the result of `load(signal)`, or its Refusal; null before the first result. It is called again when one of
+ * `inputs` changes, and during an outage.
  */
 export function useRead(load, ...inputs) {
-  const secret = useToken();
-  const [result, setResult] = useState({});
+  const [result, setResult] = useState(null);
   useEffect(() => {
     const end = new AbortController();
     const attempt = async () => {
       const answer = await load(end.signal).catch((error) => error);
       if (end.signal.aborted) return;
-      setResult({ answer, secret });
+      setResult(answer);
       if (answer?.isOutage) setTimeout(attempt, ATTEMPTS_MAX * RETRY_MS);
     };
     attempt();
     return () => end.abort();
-  }, [secret, ...inputs]);
-  return result.secret === secret ? result.answer : null;
+  }, inputs);
+  return result;
 }
 
 /**
@@ -69,7 +67,6 @@ export function useRead(load, ...inputs) {
 export function useOlder(query, first) {
   const [known, setKnown] = useState(null);
   const answer = useRead(async (signal) => known && readChanges(query, signal, known), known);
-  useEffect(() => setKnown(null), [useToken()]);
   const page = !known ? first : answer?.Changes ? answer : known;
   const more = html`${page?.Cursor && html`<p class="after"><button disabled=${page === known} onClick=${() => setKnown(page)}>Show older changes</button></p>`}
     ${answer?.message && html`<p class="note bad" role="alert">${answer.message}</p>`}`;

@@ -2,7 +2,7 @@
 
 import { html } from "../../vendor/preact.js";
 import { path } from "../../api.js";
-import { Page, useLive } from "../../parts.js";
+import { Empty, Page, keyAddress, useLive } from "../../parts.js";
 import { Gaps, Time, isOff, useOlder } from "./reads.js";
 
 const FILTERS = { service: "Service", node: "Node", prefix: "Key prefix", key: "Key", by: "Person or host", accessor: "Token accessor" };
@@ -23,7 +23,7 @@ export function Timeline({ params, Fallback }) {
       <${Gaps} gaps=${page.Gaps.filter((gap) => gap.FromTime)} />
       ${page.Changes.length
         ? html`<${ChangeTable} rows=${page.Changes}>${(row) => html`<${Linked} row=${row} />`}<//>`
-        : html`<p class="empty">No ${filters.length > 0 && "such "}change is ${live.isFiltered || page.Hidden ? "visible" : "recorded"}${page.Cursor && " among the newest records"}${page.Unknown && `: ${page.Unknown}`}.</p>`}
+        : html`<${Empty} unit="change" live=${{ isFiltered: live.isFiltered || page.Hidden }}>No ${filters.length > 0 && "such "}change is recorded${page.Cursor && " among the newest records"}${page.Unknown && `: ${page.Unknown}`}.<//>`}
       <${Gaps} gaps=${page.Gaps.filter((gap) => !gap.FromTime)} />${more}
     </section>`}
   <//>`;
@@ -74,6 +74,6 @@ const valueOf = (value) => JSON.stringify(value) ?? "none";
 /** Return the address of the changed object; "" if the page has no view for it. */
 function addressOf({ Kind, Name, Index, Service, Node }) {
   if (Kind === "config") return path`#/changes/${Name}/${Index}`;
-  if (Kind === "key") return path`#/keys/${Name}`;
+  if (Kind === "key") return keyAddress(Name);
   return Service ? path`#/services/${Service}` : Node && path`#/nodes/${Node}`;
 }

@@ -3,7 +3,7 @@
 import { html, useLayoutEffect, useMemo, useState } from "../../vendor/preact.js";
 import { Asking, useWrites } from "../../actions.js";
 import { ask, path } from "../../api.js";
-import { Page, Some, count } from "../../parts.js";
+import { Page, Some, count, keyAddress } from "../../parts.js";
 import { Lack } from "../../rights.js";
 import { read, readChanges, useRead } from "./reads.js";
 import { ChangeTable } from "./timeline.js";
@@ -13,6 +13,12 @@ const BATCH_BYTES_MAX = 500_000; // a larger value gets a transaction of its own
 const CHANGED = "it has changed since, or was already restored";
 
 const readPlan = async (index, cursor, signal) => (await read(path`history/undo/${index}?cursor=${cursor}`, { signal })).data;
+
+/** Return the plan for one key of the change at `index`; undefined if the change did not affect the key. */
+export async function readKeyPlan(index, name, signal, cursor = "") {
+  const { Keys, Cursor } = await readPlan(index, cursor, signal);
+  return Keys.find(({ Key }) => Key === name) ?? (Cursor ? readKeyPlan(index, name, signal, Cursor) : undefined);
+}
 
 /** Return the operation that undoes the change of a key, as JSON. Large flags are no exact numbers in JavaScript. */
 function operationOf({ Key, Action, Value, Flags, Cas }) {
@@ -75,13 +81,17 @@ function Run({ index, plan, rows }) {
   const total = plan.Cursor ? rows.reduce((sum, row) => sum + (row.Count || 1), 0) : plan.Keys.length;
   const lack = !plan.Cursor && plan.Keys.every((key) => key.Skip) ? "No key can be restored." : "";
   const skipped = result?.skipped ?? plan.Keys.filter((key) => key.Skip);
-  const start = () => run("Finished.", () => {
+  const start = () => run(async () => {
     report({ done: 0, skipped: [] });
     setRunning(true);
-    return undo(index, { signal: end.signal, report })
-      .then(report, (error) => `Interrupted: ${error.message}. Undo again to restore the remaining keys.`)
-      .finally(() => setRunning(false));
-  });
+    try {
+      report(await undo(index, { signal: end.signal, report }));
+    } catch ({ message, isUnknown }) {
+      throw Object.assign(new Error(`${message}. Undo again to restore the remaining keys.`), { isUnknown });
+    } finally {
+      setRunning(false);
+    }
+  }, { verb: "finished" });
   return html`<section class="editor">
     <${ChangeTable} rows=${rows}>${(row) => row.Text}<//>
     <p class="quiet">Keys that have changed since are skipped. The undo stops if you leave this page, and can be repeated.</p>
@@ -90,6 +100,6 @@ function Run({ index, plan, rows }) {
       : html`<div class="row"><${Asking} label="Undo" question="Restore the former state of ${count(total, "key")}?" sure="Undo it" lack=${lack} run=${start} /><${Lack} text=${lack} /></div>`}
     <div>${result && html`<strong>Restored ${count(result.done, "key")}.${skipped.length > 0 && ` Skipped ${count(skipped.length, "key")}.`}</strong>`}${outcome}</div>
     ${skipped.length > 0 && html`<div><h2>Skipped keys</h2><${Some} rows=${skipped}>${(shown) => html`<ul class="list">${shown.map(({ Key, Skip }) => html`
-      <li key=${Key}><a href=${path`#/keys/${Key}`}>${Key}</a><span class="quiet">${Skip}</span></li>`)}</ul>`}<//></div>`}
+      <li key=${Key}><a href=${keyAddress(Key)}>${Key}</a><span class="quiet">${Skip}</span></li>`)}</ul>`}<//></div>`}
   </section>`;
 }

@@ -3,31 +3,36 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { Asking, useWrites } from "../../actions.js";
 import { path } from "../../api.js";
+import { Empty } from "../../parts.js";
 import { Lack, useLack } from "../../rights.js";
 import { Gaps, isOff, readChanges, readPast, useOlder, useRead } from "./reads.js";
 import { ChangeTable } from "./timeline.js";
-import { undo } from "./undo.js";
+import { readKeyPlan, undo } from "./undo.js";
 
-/** `index` changes with the key. `show` returns the content for an entry of the key. */
-export function Versions({ name, index, show }) {
+const isWrite = ({ Kind }) => Kind === "key" || Kind === "tree";
+
+/** `entry` is the key as it is now. `show` returns the content for an entry of the key. */
+export function Versions({ name, entry, show }) {
   const query = path`key=${name}&limit=20`;
-  const first = useRead((signal) => readChanges(query, signal), index);
+  const first = useRead(async (signal) => {
+    const page = await readChanges(query, signal);
+    const last = page.Changes.find(isWrite);
+    return { ...page, last, plan: last && (await readKeyPlan(last.Index, name, signal).catch((error) => ({ Skip: error.message }))) };
+  }, entry.ModifyIndex);
   const { page, more, resume } = useOlder(query, first);
   useEffect(() => resume?.(), [first]);
-  const [run, outcome] = useWrites();
+  const [run, outcome] = useWrites(entry);
   const lack = useLack("key", name);
   if (!page || isOff(page)) return null;
-  if (!page.Changes) return html`<p class="hint">The versions can't be read: ${page.message}</p>`;
-  const isWrite = ({ Kind }) => Kind === "key" || Kind === "tree";
-  const last = page.Changes.find(isWrite);
-  const undoLast = () => run("Undone", async () => {
-    const { done, skipped } = await undo(last.Index, { only: name });
-    return done ? "" : `Not undone: ${skipped[0]?.Skip ?? "that change did not affect this key"}`;
-  });
+  if (!page.Changes) return html`<${Empty} unit="version" live=${{}} answer=${page} />`;
+  const { last, plan } = first;
+  const isSeen = ({ ModifyIndex, Value }) => (plan.Action === "created" ? !ModifyIndex : ModifyIndex > 0 && (Value ?? "") === plan.Value);
+  const undoLast = () => run(async () => (await undo(last.Index, { only: name })).skipped[0]?.Skip, { verb: "undone", isSeen });
   return html`<section class="key-versions">
-    <div class="row spread"><h2>Versions</h2>${last && html`<span class="row"><${Lack} text=${lack} />
-      <${Asking} key=${last.Index} label="Undo the last change" sure="Undo it" lack=${lack} run=${undoLast}
-        question=${last.Action === "created" ? "Delete this key again?" : "Restore the former value of this key?"} /></span>`}</div>
+    <div class="row spread"><h2>Versions</h2>${last && (lack || (plan && !plan.Skip)
+      ? html`<span class="row"><${Lack} text=${lack} /><${Asking} label="Undo the last change" sure="Undo it" lack=${lack} run=${undoLast}
+          question=${last.Action === "created" ? "Delete this key again?" : "Restore the former value of this key?"} /></span>`
+      : plan && html`<span class="quiet">The last change can't be undone: ${plan.Skip}</span>`)}</div>
     ${outcome}
     ${page.Changes.length
       ? html`<${ChangeTable} rows=${page.Changes}>${(row) => html`${row.Text}
