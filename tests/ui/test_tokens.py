@@ -94,14 +94,12 @@ async def test_all_data_goes_with_the_token(api: Running, browser: Browser) -> N
 
 
 async def test_going_back_shows_no_data_of_the_old_token(api: Running, browser: Browser) -> None:
-    """The browser keeps the earlier document, such as that of another datacenter."""
+    """A browser may keep an earlier document. Chromium does not here, so the test sends events."""
     await turn_on(api)
     await show_secret(api, browser, (await new_token(api))["SecretID"])
-    await browser.press("Discard changes")
-    await browser.send("url", url=f"{api.url}/ui/?other")
-    await browser.shows("Sign out", ".account")
-    await browser.click(".account button")
-    await browser.send("back")
+    await browser.js("dispatchEvent(new PageTransitionEvent('pagehide', { persisted: true }))")
+    await browser.js("sessionStorage.clear()")
+    await browser.js("dispatchEvent(new PageTransitionEvent('pageshow', { persisted: true }))")
     assert SECRET not in await browser.js(_ALL)
 
 
