@@ -59,6 +59,19 @@ async def test_who_may_call_what(caller: Sidecar, callee: Sidecar, env: Environm
     await answered(caller, callee, "/x", 200)
 
 
+async def test_a_caller_cannot_forge_its_address(
+    caller: Sidecar, callee: Sidecar, env: Environment
+) -> None:
+    await env.configure("service-defaults", callee.service, Protocol="http")
+    await intend(env, callee, {"Name": "*", "Action": "allow"})
+    await answered(caller, callee, "/", 200)
+    for sent, seen in (({}, []), ({"x_forwarded_for": "192.0.2.1"}, ["192.0.2.1"])):
+        await caller.call(callee.service, "/forged", **sent)
+        headers = callee.behind.asked[-1].headers
+        assert headers["x-forwarded-for"].replace(" ", "").split(",") == [*seen, "127.0.0.1"]
+        assert headers.get("x-forwarded-proto", "http") == "http"
+
+
 async def test_so_many_calls_from_each_source(
     caller: Sidecar, callee: Sidecar, env: Environment
 ) -> None:

@@ -61,6 +61,23 @@ _OTHER_UPGRADE: Final[Json] = {
     "string_match": {"safe_regex": {"regex": f"(?i){'|'.join(_UPGRADES)}"}},
     "invert_match": True,
 }
+_FORWARDED_FOR: Final = {
+    "key": "x-forwarded-for",
+    "value": "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%",
+}
+_FORWARDED_PROTO: Final = {"key": "x-forwarded-proto", "value": "http"}
+#: Envoy and services trust the last address of `X-Forwarded-For`, so the caller's is added first.
+#: `use_remote_address` would also replace the customer's protocol by that of the mesh.
+_FORWARDED: Final[Json] = {
+    "name": "forwarded",
+    "typed_config": typed(
+        "envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation",
+        mutations=[
+            {"append": {"header": _FORWARDED_FOR}},
+            {"append": {"header": _FORWARDED_PROTO, "append_action": "ADD_IF_ABSENT"}},
+        ],
+    ),
+}
 #: Responses of Envoy itself, by its response flags: reason and status as in our sidecar.
 _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
     (("UO",), Reason.OVERLOAD, None),
@@ -197,6 +214,7 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
             "request_headers_to_remove": list(CLAIMS),
         },
         http_filters=[_router()],
+        early_header_mutation_extensions=[_FORWARDED],
     )
     return {
         "name": name,
@@ -250,6 +268,7 @@ def _http(
         stat_prefix=counted or name,
         rds={"route_config_name": name, "config_source": source},
         http_filters=[*filters, _router(adds_headers=adds_headers)],
+        early_header_mutation_extensions=[_FORWARDED] if name == INBOUND else [],
         access_log=list(log),
     )
 
