@@ -1,8 +1,8 @@
 """HEALTHCHECK of the image. It needs no token, and finds the API by RAFTREG_HTTP_ADDR or by flags.
 
 A server is healthy if it answers, also without a leader: restarting a container that waits for its
-peers would help nobody. An agent is healthy if it is ready. Other commands, such as sidecars, have
-no such API, and are healthy while they run.
+peers would help nobody. Only a server that its cluster has removed is not. An agent is healthy if
+it is ready. Other commands, such as sidecars, have no such API, and are healthy while they run.
 
 It runs every 10 s, so it starts by `python -S` and asks over a plain socket. raftreg's client needs
 ten times the CPU time. It is loaded only for HTTPS, other forms of addresses, and `client.toml`.
@@ -36,7 +36,8 @@ def why_unhealthy(lines: Iterable[bytes]) -> str:
         return ""
     address = _plain_address(found.string.decode(errors="replace"))
     status, text = _ask_by_socket(*address) if address else _ask_by_client()
-    return "" if status == 200 or (status == 503 and found[1] != b"agent") else text
+    waits = status == 503 and found[1] != b"agent" and "was removed from the cluster" not in text
+    return "" if status == 200 or waits else text
 
 
 def _plain_address(line: str) -> tuple[str, int] | None:

@@ -58,6 +58,8 @@ async def test_a_server_without_a_leader_is_healthy_but_not_ready(
         monkeypatch.setattr(InMemoryReplica, "status", lambda own: replace(status(own), **lost))
         assert await probe(found.address) == (503, "This server hears no leader: missing: b, c.")
         assert await unhealthy("server", found.address) == ""
+        lost["why_no_leader"] = "this server was removed from the cluster"
+        assert "was removed" in await unhealthy("server", found.address)
 
 
 async def test_a_server_is_not_ready_while_it_stops(

@@ -186,7 +186,8 @@ def relation(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> Relation:
     # A server that joins replays configurations that are older than itself and do not contain it.
     if own["id"] not in own["members"] or not members or own["id"] in members:
         return Relation.FRIEND
-    if theirs.get("id") not in own["members"]:
+    # The peer may have joined while this server was away.
+    if {theirs.get("id"), *members}.isdisjoint(own["members"]):
         return Relation.STRANGER
     # A peer with an older configuration may not know yet that this server was added.
     removed = number(theirs, "members_at") > number(own, "members_at")

@@ -24,6 +24,7 @@ def _hello(server_id: str, members: str, at: int) -> dict[str, Any]:
         (_hello("a", "abc", 5), _hello("b", "abc", 5), Relation.FRIEND),
         (_hello("a", "abc", 5), _hello("b", "bc", 9), Relation.REMOVED),
         (_hello("a", "abc", 5), _hello("b", "bc", 3), Relation.FRIEND),  # b is behind
+        (_hello("a", "abc", 5), _hello("d", "bcd", 9), Relation.REMOVED),  # d has replaced a
         (_hello("a", "abc", 5), _hello("x", "xy", 9), Relation.STRANGER),
         (_hello("a", "", 0), _hello("x", "xy", 9), Relation.FRIEND),  # a is new
         (
