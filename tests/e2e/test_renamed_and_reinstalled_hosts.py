@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
@@ -86,6 +88,23 @@ async def test_servers_in_new_containers_leave_no_former_self(
             cluster.wipe(last)
         await api.settled(cluster)
         await until("no former name among voters and nodes", only_these_servers)
+
+
+@pytest.mark.full
+async def test_an_agent_that_is_renamed_while_its_servers_move_keeps_its_id(
+    new_cluster: NewCluster, api: Api
+) -> None:
+    """The moved leader extends the lease of its former name, which is no sign of a live copy."""
+    cluster = new_cluster(servers=1, agents=1)
+    await api.settled(cluster)
+    agent, server = cluster.agents[0], cluster.servers[0]
+    first_id = (await _nodes(api, server))[agent.name]["ID"]
+    cluster.kill()
+    cluster.readdress()
+    agent.name = "renamed"
+    await api.settled(cluster)
+    nodes = await _nodes(api, server)
+    assert (set(nodes), nodes["renamed"]["ID"]) == ({server.name, "renamed"}, first_id)
 
 
 async def _at_address(api: Api, server: Member, agent: Member) -> dict[str, Any] | None:

@@ -21,7 +21,7 @@ from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.core.changes import fold
 from raftreg.core.expiry.clones import Clones
-from raftreg.core.expiry.lease import restart_lease_s
+from raftreg.core.expiry.lease import SEARCH_S, restart_lease_s
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, Status
 from raftreg.problems import Problem
@@ -74,6 +74,8 @@ class NodeClaim:
         self._ask_for_clones = ask_for_clones
         # A lease that is not renewed ends within this time, even if the leader changes meanwhile.
         self._patience_s = 1.5 * lease_ttl_s + 1.0
+        # Hosts often get new names together with their servers, whose move extends all leases.
+        self._id_patience_s = max(self._patience_s, SEARCH_S + 1.0)
         self._taken_since_s: float | None = None
         self._overwritten = ""
         self.granted = asyncio.Event()
@@ -232,7 +234,7 @@ class NodeClaim:
         now_s = self._clock.monotonic()
         if self._taken_since_s is None:
             self._taken_since_s = now_s
-        elif now_s - self._taken_since_s > self._patience_s + restart_lease_s(lease):
+        elif now_s - self._taken_since_s > self._id_patience_s + restart_lease_s(lease):
             await self._take_new_id(
                 f"{clone.name!r} ({clone.address}) has the same id {node.id} and is alive"
             )

@@ -18,6 +18,9 @@ from raftreg.model import FORGET_AFTER_META, Check, Node
 RESTART_DIGEST: Final = "restart"
 #: Time that an overdue host or instance gets after an election or a restart, to show that it lives.
 GRACE_S: Final = 300.0
+#: Longest time from one search of an agent for servers (`raftreg.remote.servers`) to its renewal
+#: after the next one.
+SEARCH_S: Final = 15.0
 _RESTART_OUTPUT: Final = "Agent is restarting, with a lease of {} s"
 _RESTART_PATTERN: Final = re.compile(_RESTART_OUTPUT.format("([0-9]{1,4})"))
 

@@ -101,7 +101,7 @@ async def test_a_copied_data_directory_gets_an_id_of_its_own(
             shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
             copy = agent_of(found, node="n2", data_dir=str(tmp_path / "b"))
             async with running(copy) as second:
-                second.local.lease.claim._patience_s = 0.0
+                second.local.lease.claim._id_patience_s = 0.0
                 await eventually(lambda: "n2" in nodes)
                 assert "n1" in nodes
                 renewed = first.local.lease.renewals_total
@@ -165,7 +165,8 @@ async def test_a_copy_with_a_name_and_a_token_of_its_own_takes_a_new_id(
                 assert nodes["n1"].id != nodes["n2"].id
 
 
-async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> None:
+async def test_an_id_from_the_settings_is_never_replaced(eventually: Any, monkeypatch) -> None:
+    monkeypatch.setattr("raftreg_agent.registration.node_claim.SEARCH_S", 0.0)
     node_id = "11111111-2222-4333-8444-555555555555"
     async with registry() as found, running(agent_of(found, node_id=node_id)):
         nodes = found.machine.state.catalog.nodes
