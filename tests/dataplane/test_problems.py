@@ -130,7 +130,7 @@ async def test_a_sidecar_does_not_connect_to_itself(monkeypatch, protocol):
             return any(fact in each.fact for each in env.agent.local.problems.all())
 
         await eventually(is_named)
-    assert not own_ports.OWN_PORTS[port]
+    assert port not in own_ports.OWN_PORTS
 
 
 @pytest.mark.parametrize(

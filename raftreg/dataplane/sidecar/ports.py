@@ -150,7 +150,10 @@ class Ports:
     def _close(self, place: Place) -> None:
         _, listener = self._open.pop(place)
         listener.close()
-        OWN_PORTS[listener.port].pop(listener.address, None)
+        others = OWN_PORTS.pop(listener.port, {})
+        others.pop(listener.address, None)
+        if others:
+            OWN_PORTS[listener.port] = others
 
     def _warn_of_clashes(self, needed: Mapping[Place, Use], own: OwnService) -> None:
         """Warn once of each upstream that has the service's port."""
