@@ -28,6 +28,7 @@ async def undo(browser: Browser, change: int) -> None:
     await browser.click(f"tbody tr:nth-child({change}) a")
     await browser.shows("Undo this change")
     await browser.click(UNDO)
+    await browser.click(".asking .danger")
     await browser.shows("Undone", "section [role=status]")
     await browser.click("a[href='#/changes']")
 
@@ -90,3 +91,17 @@ async def test_search(api: Running, browser: Browser) -> None:
     await browser.shows("created", "tbody")
     await browser.type("x")
     await browser.shows("No change matches this search")
+
+
+async def test_the_question_before_deny_by_default_goes(api: Running, browser: Browser) -> None:
+    entry = {"Kind": "service-intentions", "Name": "*", "Meta": {"raftreg-owner": "platform"}}
+    await api.json("PUT", "/v1/config", json=entry | {"Sources": [{"Name": "*", "Action": "deny"}]})
+    await browser.open(f"{api.url}/ui/#/changes/service-intentions/*/{api.machine.state.index}")
+    await browser.press("Undo this change…")
+    question = await browser.shows("Delete service-intentions *?", ".asking")
+    assert "calls that no rule matches are allowed" in question
+    await browser.shows("is kept in the files of platform")
+    assert len(await api.json("GET", "/v1/connect/intentions")) == 1
+    await browser.press("Undo it")
+    await browser.shows("Undone", ".outcome")
+    assert await api.json("GET", "/v1/connect/intentions") == []

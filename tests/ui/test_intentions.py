@@ -79,3 +79,27 @@ async def test_a_mistyped_name_is_pointed_out(api: Running, browser: Browser) ->
     await browser.open(f"{api.url}/ui/#/intentions?source=wbe&destination=API")
     await browser.shows("No service wbe is registered", ".missing")
     assert await browser.js("document.querySelectorAll('.missing').length") == 1
+
+
+async def test_an_answer_for_a_wildcard_names_its_exceptions(
+    api: Running, browser: Browser
+) -> None:
+    """A rule that agrees is no exception, nor is one that an earlier rule overrides."""
+    for source, destination, action in (
+        ("web", "api", "allow"),
+        ("cart", "api", "deny"),
+        ("*", "api", "deny"),
+        ("*", "db", "deny"),
+        ("shop", "*", "allow"),
+    ):
+        path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
+        await api.json("PUT", path, json={"Action": action})
+    await browser.open(f"{api.url}/ui/#/intentions")
+    await browser.shows("Rules")
+    for pair, answer in (
+        ("source=*&destination=api", "* may not call api, but web may call api."),
+        ("source=web&destination=*", "web may call *, but web may not call db."),
+        ("source=shop&destination=api", "shop may not call api."),
+    ):
+        await browser.go(f"intentions?{pair}")
+        await browser.shows(answer, ".answer")

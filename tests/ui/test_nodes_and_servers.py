@@ -90,8 +90,10 @@ async def test_a_registry_without_a_leader(
     assert "The servers have no leader" in await browser.text("[role=alert]")
     await browser.click("tbody a")
     await browser.shows("1 check passes", ".checks")
+    await browser.go("nodes")
+    await browser.shows("Last known: All nodes are healthy", "h1")
     await browser.click("a[href='#/cluster']")
-    await browser.shows("The registry has stopped", "h1")
+    assert await browser.shows("has stopped", "h1") == "The registry has stopped"
     assert "healthy" not in await browser.text("tbody")
     shown = await browser.js("document.querySelector('[role=alert] time')?.dateTime ?? ''")
     if age_s is None:

@@ -109,8 +109,8 @@ async def test_each_view_resolves_an_unknown_outcome(api: Running, browser: Brow
     await browser.shows("Live", "main")
     for place, steps, verb in (
         ("intentions?source=web&destination=api", ["Deny these calls"], "saved"),
-        ("services/api", ["Undo: back to v1 90 %, v2 10 %"], "undone"),
-        (f"changes/service-defaults/web/{created}", ["Undo this change"], "undone"),
+        ("services/api", ["Undo: set v1 90 %, v2 10 %…", "Undo it"], "undone"),
+        (f"changes/service-defaults/web/{created}", ["Undo this change…", "Undo it"], "undone"),
         ("nodes/n1", ["Maintenance", "Start maintenance of api…", "Start it"], "saved"),
     ):
         await browser.go(place)
@@ -135,7 +135,8 @@ async def test_an_outcome_goes_when_its_subject_changes(api: Running, browser: B
     await browser.shows("1 byte", ".editor")
     assert await browser.text(".editor .outcome") == ""
     await browser.go("services/api")
-    await browser.press("Undo: back to v1 90 %, v2 10 %")
+    await browser.press("Undo: set v1 90 %, v2 10 %…")
+    await browser.press("Undo it")
     await browser.shows("v2 10 %", ".split")
     await browser.shows("Undone", ".routing .outcome")
     await api.json("PUT", "/v1/config", json=split(30))

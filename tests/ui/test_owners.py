@@ -6,7 +6,7 @@ from raftreg.core.config.owners import OWNER, owner_of
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 from tests.ui.test_changes import UNDO
-from tests.ui.test_service import shares, split, versions
+from tests.ui.test_service import shares, split, undo, versions
 
 KEPT = "is kept in the files of platform: their next write will undo this change."
 
@@ -38,9 +38,9 @@ async def test_a_split_before_it_is_saved_and_its_undo(api: Running, browser: Br
     await versions(api, 10)
     await change(api, "service-splitter", Splits=split(20)["Splits"])
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Undo: back to", ".routing")
+    await browser.shows("Undo: set", ".routing")
     await browser.shows("service-splitter: the files of platform", ".owner")
-    await browser.click(".undo")
+    await undo(browser)
     await browser.shows(f"service-splitter api {KEPT}", ".routing")
     await browser.shows("v2 10 %", ".split")
     await browser.click(".routing .row > button")
@@ -89,8 +89,20 @@ async def test_the_undo_of_a_change(api: Running, browser: Browser) -> None:
     await browser.shows("service-defaults: the files of platform", ".owner")
     await browser.click(UNDO)
     await browser.shows(f"service-defaults api {KEPT}")
+    assert api.machine.state.config.protocol("api") == "grpc"
+    await browser.press("Undo it")
+    await browser.shows("Undone", ".outcome")
     assert api.machine.state.config.protocol("api") == "http"
     assert owner(api, "service-defaults") == "platform"
     revision = await change(api, "service-defaults", Meta={OWNER: "others"})
     await browser.open(f"{api.url}/ui/#/changes/service-defaults/api/{revision}")
     await browser.shows("Only the owner was changed")
+
+
+async def test_the_undo_of_a_first_split_keeps_the_owner(api: Running, browser: Browser) -> None:
+    await versions(api)
+    await change(api, "service-splitter", Splits=split(30)["Splits"])
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await undo(browser)
+    await browser.shows("v2 0 %", ".split")
+    assert owner(api, "service-splitter") == "platform"

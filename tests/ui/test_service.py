@@ -14,6 +14,8 @@ from tests.server.conftest import Running, running
 from tests.ui.browser import ENTER, TAB, Browser
 from tests.ui.test_services import MARKUP, register
 
+UNDO = ".routing .row > button:nth-of-type(2)"
+
 
 async def test_why_an_instance_is_critical(api: Running, browser: Browser) -> None:
     """The output of the failing check is one click away, also by keyboard alone."""
@@ -102,20 +104,26 @@ async def shares(api: Running) -> list[float]:
     return [leg["Weight"] for leg in entry["Splits"]]
 
 
+async def undo(browser: Browser) -> None:
+    """Undo the last change of the routing."""
+    await browser.click(UNDO)
+    await browser.click(".asking .danger")
+
+
 async def test_a_new_version_is_taken_back(api: Running, browser: Browser) -> None:
     """The button says what it restores. It does not undo a change that the user has not seen."""
     await versions(api, 10, 20)
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Undo: back to v1 90 %, v2 10 %", ".routing")
+    await browser.shows("Undo: set v1 90 %, v2 10 %", ".routing")
     text = await browser.text(".routing")
     assert "v2 20 %" in text
     assert MARKUP in text
     assert "split changed: v1 80 %, v2 20 %" in text
-    await browser.click(".undo")
+    await undo(browser)
     await browser.shows("v2 10 %", ".split")
     assert await shares(api) == [90, 10]
-    await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
-    await browser.click(".undo")
+    await browser.shows("Undo: set v1 100 %, v2 0 %", ".routing")
+    await undo(browser)
     await browser.shows("v2 0 %", ".split")
     assert await shares(api) == [100, 0]
 
@@ -130,7 +138,7 @@ async def test_a_first_split_is_not_deleted_from_the_changes(
     await browser.click("tbody tr a")
     assert "Undo this change" not in await browser.shows("Undo it on the page of api", "main")
     await browser.click("section .row a")
-    await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
+    await browser.shows("Undo: set v1 100 %, v2 0 %", ".routing")
 
 
 async def test_a_version_that_a_rollout_took_back(api: Running, browser: Browser) -> None:
@@ -168,14 +176,14 @@ async def test_a_split_is_changed(api: Running, browser: Browser) -> None:
 
 
 async def test_the_undo_moves_no_button(api: Running, browser: Browser) -> None:
-    """The undo is loaded after the card, and acts at one click."""
+    """The undo is loaded after the card."""
     await versions(api, 10)
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Undo: back to", ".routing")
-    left = "[...document.querySelectorAll('.routing button:not(.undo)')].map((b) => b.offsetLeft)"
-    (with_undo,) = await browser.js(left)
-    await browser.js("document.querySelector('.undo').style.display = 'none'")
-    assert await browser.js(left) == [with_undo]
+    await browser.shows("Undo: set", ".routing")
+    left = "document.querySelector('.routing button').offsetLeft"
+    with_undo = await browser.js(left)
+    await browser.js(f"document.querySelector('{UNDO}').style.display = 'none'")
+    assert await browser.js(left) == with_undo
 
 
 async def test_the_first_split_of_a_service(api: Running, browser: Browser) -> None:
@@ -284,3 +292,50 @@ def calls(target: str, instance: str, *, errors: int) -> InstanceRow:
     return InstanceRow(
         service="api", target=target, instance=instance, calls=100, errors=errors, busy_us=1000
     )
+
+
+async def test_an_undo_warns_before_it_cuts_calls_off(api: Running, browser: Browser) -> None:
+    await register(api, "api", "n1", "critical", Meta={"version": "v1"})
+    await register(api, "api", "n2", "passing", Meta={"version": "v2"})
+    await versions(api, 50)
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.press("Undo: set v1 100 %, v2 0 %…")
+    assert "back to" not in await browser.shows("Calls to api would fail", ".routing")
+    assert await shares(api) == [50, 50]
+
+
+async def test_why_a_split_has_no_undo(api: Running, browser: Browser) -> None:
+    await versions(api, 100)
+    await browser.open(f"{api.url}/ui/#/services/api")
+    assert "raftreg mesh split api" in await browser.shows("No undo is available", ".routing")
+
+
+async def test_a_subset_with_a_failover(api: Running, browser: Browser) -> None:
+    await versions(api, 10)
+    resolver = await api.json("GET", "/v1/config/service-resolver/api")
+    resolver["Failover"] = {"v2": {"ServiceSubset": "v1"}}
+    assert await api.json("PUT", "/v1/config", json=resolver) is True
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.press("Change the split…")
+    await browser.shows("its calls go to its failover", ".shares label:nth-child(2)")
+    assert (await browser.text(".shares label")).endswith("its calls fail")
+
+
+async def test_typed_weights_outlive_the_view(api: Running, browser: Browser) -> None:
+    """The draft keeps its base, so that it replaces no newer split. Cancel drops the draft."""
+    weights = "[...document.querySelectorAll('.shares input')].map((each) => each.value)"
+    await versions(api, 10)
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.press("Change the split…")
+    await browser.shows("v2", ".shares")
+    await browser.js("document.querySelector('.shares input').select()")
+    await browser.type("65")
+    await browser.go("nodes")
+    await api.json("PUT", "/v1/config", json=split(30))
+    await browser.go("services/api")
+    await browser.shows("Somebody has changed the split", ".shares")
+    assert await browser.js(weights) == ["65", "35"]
+    await browser.press("Cancel")
+    await browser.press("Change the split…")
+    await browser.shows("v2", ".shares")
+    assert await browser.js(weights) == ["70", "30"]

@@ -8,6 +8,7 @@ The browser asks for `index.html` each time. This file names the others below a 
 with their content, `/ui/VERSION/app.js`. So the browser keeps them, and does not mix two versions.
 """
 
+import gzip
 import hashlib
 import re
 from functools import cached_property
@@ -20,7 +21,7 @@ from aiohttp import web
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.error_responses import path_not_found, text_response
 from raftreg.http.operation import undocumented
-from raftreg.http.reply import gzip_bytes, wants_gzip
+from raftreg.http.reply import wants_gzip
 
 INDEX: Final = "index.html"
 _VERSION_CHARS: Final = 16
@@ -66,8 +67,8 @@ class PageFile:
 
     @cached_property
     def packed(self) -> bytes:
-        """The content, compressed."""
-        return gzip_bytes(self.body)
+        """The content, compressed once, and so at the best level."""
+        return gzip.compress(self.body, mtime=0)
 
 
 class PageFiles(dict[str, PageFile]):

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_SPLITTER
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import Conflict
 from raftreg.mesh.rollout.entries import Bodies
 from raftreg.mesh.rollout.split_plan import OTHERS, Entry, unmarked
@@ -165,7 +166,12 @@ def _to_old_version(service: str, present: Bodies, wanted: Bodies) -> Entry:
         for subset, weight in weights.items()
     ]
     others = [leg for leg in _splits(wanted) if not _is_own(service, leg)]
-    return {**(wanted[SERVICE_SPLITTER] or {}), "Splits": [*splits, *others]}
+    return {**_base(SERVICE_SPLITTER, present, wanted), "Splits": [*splits, *others]}
+
+
+def _base(kind: str, present: Bodies, wanted: Bodies) -> Entry:
+    """Return the wanted body of an entry that must stay, with the present owner."""
+    return with_owner(wanted[kind] or {}, owner_of(present[kind]) or owner_of(wanted[kind]))
 
 
 def _with_needed_subsets(service: str, present: Bodies, wanted: Bodies) -> Entry | None:
@@ -182,4 +188,4 @@ def _with_needed_subsets(service: str, present: Bodies, wanted: Bodies) -> Entry
     if not (gone & named or (gone and widens_others)):
         return resolver
     kept = {name: each for name, each in now.items() if name in gone or name == OTHERS}
-    return {**(resolver or {}), "Subsets": then | kept}
+    return {**_base(SERVICE_RESOLVER, present, wanted), "Subsets": then | kept}

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import Conflict
 from raftreg.mesh.rollout.entries import ROUTING
 from raftreg.mesh.rollout.rollback_plan import plan_undo
@@ -149,3 +150,12 @@ def test_changes_before_the_first_split_can_be_undone():
         assert routing.calls()["v2"] == 0
     assert routing.bodies[ROUTER] is None
     assert list(routing.bodies[RESOLVER]) == ["Subsets"]
+
+
+def test_entries_that_must_stay_keep_their_owner():
+    routing = Routing()
+    first = {RESOLVER: {**BOTH, "ConnectTimeout": "1s"}, SPLITTER: splitter(v1=70, v2=30)}
+    routing.write({kind: with_owner(body, "platform") for kind, body in first.items()})
+    assert routing.undo()
+    assert [owner_of(routing.bodies[kind]) for kind in first] == ["platform", "platform"]
+    assert not routing.undo()

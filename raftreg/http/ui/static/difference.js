@@ -32,6 +32,9 @@ export const ownerOf = (entry) => entry?.Meta?.[OWNER];
 /** Return an entry with the owner of another one, if that has an owner. */
 export const ownedLike = (entry, other) => (entry && ownerOf(other) ? { ...entry, Meta: { ...entry.Meta, [OWNER]: ownerOf(other) } } : entry);
 
+/** Return the operation of a batch that leaves this `Entry`, or none. */
+export const operationOf = ({ Kind, Name, Entry }) => (Entry ? { Write: { ...Entry, Kind, Name } } : { Delete: { Kind, Name } });
+
 /** Return the entry with these settings; undefined if it has none. */
 export function entryOf(Kind, Name, own) {
   if (!own || Kind !== INTENTIONS) return own && { ...own, Kind, Name };

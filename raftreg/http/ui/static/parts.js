@@ -83,8 +83,11 @@ export function Page({ title, what, live, children }) {
   useEffect(() => {
     if (shown) performance.mark("shown"); // `make bench` reads the time
   }, [shown]);
+  // A verdict on stale data is no present fact, unless the verdict is about the outage.
+  const isOld = shown && live.outage && title?.type === Verdict && !title.props.isOfOutage;
+  const heading = isOld ? html`<${Verdict} ...${title.props} status="unknown" text="Last known: ${title.props.text}" />` : title;
   return html`
-    <div class="top">${title || html`<h1 tabindex="-1">${what}</h1>`}<${Age} live=${live} /></div>
+    <div class="top">${heading || html`<h1 tabindex="-1">${what}</h1>`}<${Age} live=${live} /></div>
     <${Outage} live=${live} what=${what} />
     ${!live.answers && !live.outage && html`<${Loading} what=${what} />`}
     ${first instanceof Refusal && html`<${Refused} refusal=${first} />`}

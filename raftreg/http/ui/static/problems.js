@@ -28,6 +28,9 @@ export function useProblems({ subject = "", holds = () => true } = {}) {
 export const awayText = (hosts, drained = hosts?.Drained.length) =>
   (hosts?.Missing ? `, ${hosts.Missing} missing` : "") + (drained ? `, ${drained} in maintenance` : "");
 
+/** Tell whether a host is in maintenance although no check may say so, because its agent has stopped. */
+export const isDrained = (hosts, node) => Boolean(hosts?.Drained.some((host) => host.Node === node && host.State !== "alive"));
+
 function doubtOf({ data, message }) {
   if (REMOTE) return "The list of problems is not available for another datacenter.";
   if (!data) return `The list of problems is not available: ${message}.`;

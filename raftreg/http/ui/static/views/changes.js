@@ -1,10 +1,10 @@
 // The timeline, and the changes of configuration: who changed what, the values before and after, and back again.
 
 import { html, useState } from "../vendor/preact.js";
-import { Owner, useWrites } from "../actions.js";
+import { Asking, Owner, Warnings, useWrites } from "../actions.js";
 import { ask, path, token } from "../api.js";
 import { author } from "../author.js";
-import { Overlap, difference, entryOf, ownedLike, settings, undone } from "../difference.js";
+import { Overlap, difference, entryOf, operationOf, ownedLike, settings, undone } from "../difference.js";
 import { ago, moment } from "../figures.js";
 import { Empty, Page, Refused, Search, Some, useLive, useSearchText } from "../parts.js";
 import { Lack, needOf, useLack } from "../rights.js";
@@ -122,13 +122,22 @@ function Details({ version, before, present }) {
     </table>
     ${isRouting
       ? html`<div class="row"><a href=${path`#/services/${Name}`}>Undo it on the page of ${Name}</a></div>
-          <p class="quiet">This change shifts traffic between versions. That page previews the weights after an undo.</p>`
+          <p class="quiet">This change shifts traffic between versions. That page previews the weights after an undo, or says why there is none.</p>`
       : html`<div class="row">
-          <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run(plan.write, { verb: "undone", isSeen: plan.isSeen })}>Undo this change</button>
+          <${Asking} label="Undo this change" question=${questionOf(Kind, Name, plan.wanted)} sure="Undo it" lack=${plan.reason ?? lack}
+            run=${() => run(plan.write, { verb: "undone", isSeen: plan.isSeen })}>
+            ${plan.write && html`<${Warnings} operations=${[operationOf({ Kind, Name, Entry: plan.wanted })]} />`}<//>
           ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
         </div>`}
     <${Owner} entry=${present} />${outcome}
   </section>`;
+}
+
+/** State the effect of an undo that leaves the entry `wanted`, or none. The registry warns only of calls that would fail. */
+function questionOf(Kind, Name, wanted) {
+  const question = wanted ? `Give ${Kind} ${Name} the values in the column Before?` : `Delete ${Kind} ${Name}?`;
+  if (Kind !== "service-intentions") return question;
+  return `${question} This changes who may call ${Name === "*" ? "every service" : Name}: calls that no rule matches are allowed.`;
 }
 
 function Value({ value }) {
@@ -137,7 +146,7 @@ function Value({ value }) {
 }
 
 /**
- * Return how a change can be undone, as `{write, isSeen}`, or the reason why it can't be. Later changes of other fields stay.
+ * Return how a change can be undone, as `{wanted, write, isSeen}`, or the reason why it can't be. Later changes of other fields stay.
  * The write names the version that the plan is based on, so that it replaces no newer one.
  */
 function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
@@ -145,6 +154,7 @@ function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
   const cas = present?.ModifyIndex ?? 0;
   const isNewest = Change === "deleted" ? !present : present?.ModifyIndex === Revision;
   const plan = (wanted, to, options) => ({
+    wanted,
     isSeen: (now) => !difference(settings(ownedLike(wanted, now)), settings(now)).length,
     async write() {
       const done = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });

@@ -14,7 +14,7 @@ export function Cluster({ datacenters }) {
   const health = live.answers?.[0].data;
   const problems = useProblems({ holds: (row) => !row.Subject.startsWith("service ") });
   const verdict = live.outage ? outageOf(live.outage, health) : health && verdictOf(health, problems);
-  return html`<${Page} what="Servers" live=${live} title=${verdict && html`<${Verdict} ...${verdict} />`}>
+  return html`<${Page} what="Servers" live=${live} title=${verdict && html`<${Verdict} ...${verdict} isOfOutage />`}>
     ${() => html`<${Problems} ...${problems} /><${Servers} servers=${health.Servers} problems=${problems.rows} isOld=${Boolean(live.outage)} />`}
   <//>${datacenters && html`<${datacenters.Others} />`}`;
 }

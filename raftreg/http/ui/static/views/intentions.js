@@ -7,6 +7,7 @@ import { Empty, Page, Some, State, count, noneVisible, useLive } from "../parts.
 import { Lack, useLack } from "../rights.js";
 
 const KIND = "service-intentions";
+const EXCEPTIONS_SHOWN = 5;
 
 /** Compare two names as the registry does. */
 const isSame = (a = "", b = "") => a.toLowerCase() === b.toLowerCase();
@@ -57,7 +58,7 @@ function Answer({ source, peer, destination, check, rules }) {
     <p class="answer" role="status">${own?.Permissions?.length && !reason
       ? html`<${State} status="warning" word="It depends on the request:" /> ${count(own.Permissions.length, "rule")} for paths, headers or methods.`
       : html`<${State} status=${isAllowed ? "passing" : "critical"} word=${isAllowed ? "Yes" : "No"} />
-          <span>${source}${place(peer)} ${isAllowed ? "may" : "may not"} call ${destination}${reason && `: ${reason}`}.</span>`}</p>
+          <span>${source}${place(peer)} ${isAllowed ? "may" : "may not"} call ${destination}${reason ? `: ${reason}` : exceptions(rules, source, peer, destination, isAllowed)}.</span>`}</p>
     ${!own?.Permissions?.length && html`<div class="row">
       ${!reason && html`<button disabled=${lack} title=${lack} onClick=${decide(isAllowed ? "deny" : "allow")}>${isAllowed ? "Deny" : "Allow"} these calls</button>`}
       ${own && html`<button disabled=${lack} title=${lack} onClick=${decide(null)}>Remove the rule for this pair</button>`}
@@ -66,6 +67,21 @@ function Answer({ source, peer, destination, check, rules }) {
     <${Background} key=${stored} destination=${stored} names=${[...new Set([...(["", "local"].includes(peer) ? [source] : []), destination])].filter((each) => each !== "*")} />
     ${!peer && html`<p class="quiet">The answer is for a caller in this datacenter. A rule without a datacenter covers all of them.</p>`}
     ${outcome}`;
+}
+
+/** Name the callers and called services within a `*` that an earlier rule treats differently, as the end of a sentence. */
+function exceptions(rules, source, peer, destination, isAllowed) {
+  const common = (asked, named) => (asked === "*" ? named : (named === "*" || isSame(asked, named)) && asked);
+  const found = new Map();
+  for (const rule of rules.filter(({ SourcePeer }) => !SourcePeer || isSame(SourcePeer, peer || "local"))) {
+    const [from, to] = [common(source, rule.SourceName), common(destination, rule.DestinationName)];
+    if (from === source && to === destination) break; // this rule has given the answer
+    const pair = JSON.stringify([from, to]).toLowerCase();
+    if (from && to && !found.has(pair)) found.set(pair, { from, to, verb: { allow: "may", deny: "may not" }[rule.Action] ?? "may, for some requests," });
+  }
+  const texts = [...found.values()].filter(({ verb }) => verb !== (isAllowed ? "may" : "may not")).map(({ from, to, verb }) => `${from} ${verb} call ${to}`);
+  const more = texts.splice(EXCEPTIONS_SHOWN).length;
+  return texts.length ? `, but ${texts.join("; ")}${more ? `; and ${count(more, "more exception")}` : ""}` : "";
 }
 
 /** The owner of the rules for `destination`, and the `names` without an instance: a rule also applies to a mistyped name. */

@@ -8,7 +8,8 @@ import { rate } from "../figures.js";
 import { useGateways } from "../gateways.js";
 import { BOX, graph, keyOf, labelPlaces, namesOf, neighbours, pathOf } from "../layout.js";
 import { Mark, Page, Search, Some, Verdict, count, useLive, useSearchText } from "../parts.js";
-import { ALL, WORDS, statusOf, versionsOf } from "./services.js";
+import { useProblems } from "../problems.js";
+import { ALL, WORDS, statusOf, useDrains, versionsOf } from "./services.js";
 import { CallTable, Loss, NoCalls, Rate, ServiceLink, isOthers, nameOf } from "./traffic.js";
 
 const FREE = { min: 100, max: 260 }; // px between two layers
@@ -30,7 +31,7 @@ function useCalls(target) {
   const live = useLive(ALL, target);
   const [all, traffic] = live.answers ?? [];
   const edges = (traffic?.data?.Edges ?? []).map((edge) => ({ ...edge, ...sum([edge]) }));
-  const services = new Map(all?.data?.map((service) => [service.Name, service]));
+  const services = new Map(useDrains(all?.data ?? [], useProblems().hosts).map((service) => [service.Name, service]));
   const gateways = useGateways(services);
   const idle = gateways.sites.map(({ edge, service }) => ({ Source: edge, Destination: service, ...sum([]), isIdle: true }));
   const ways = [...new Map([...idle, ...edges].map((edge) => [keyOf(edge), edge])).values()];

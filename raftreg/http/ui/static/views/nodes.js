@@ -75,12 +75,12 @@ export function Node({ name }) {
   const ofHost = checksOf.get("") ?? [];
   // A failing check of the host counts for each of its instances.
   const failing = ofHost.filter((check) => check.Status !== "passing");
-  const services = (listed?.data?.Services ?? [])
-    .map((service) => ({ ...service, checks: [...failing, ...(checksOf.get(service.ID) ?? [])] }))
-    .map((service) => ({ ...service, status: stateOf(service.checks) }))
-    .sort(worstFirst);
   const isSilent = checks.some((check) => check.CheckID === HOST_CHECK && check.Status === "critical");
   const isDrained = Boolean(useProblems().hosts?.Drained.some((host) => host.Node === name)) && (isSilent || !node);
+  const services = (listed?.data?.Services ?? [])
+    .map((service) => ({ ...service, checks: [...failing, ...(checksOf.get(service.ID) ?? [])] }))
+    .map((service) => ({ ...service, status: isDrained ? "maintenance" : stateOf(service.checks) }))
+    .sort(worstFirst);
   const status = isDrained ? "maintenance" : node ? statusOf(checks) : "unknown";
   const absent = isDrained ? "in maintenance, stopped" : live.isFiltered ? `not ${visible()}` : "not registered";
   const about = node ? `${WORDS[status]}, ${count(services.length, "instance")}, ${node.Address}` : listed && !listed.message && absent;
@@ -94,13 +94,13 @@ export function Node({ name }) {
         <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} />${maintenance}</div></section>
         <section><h2>Instances</h2>
           ${services.length
-            ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} ofHost=${ofHost} total=${services.length} />`}<//>`
+            ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} ofHost=${ofHost} isDrained=${isDrained} total=${services.length} />`}<//>`
             : html`<${Empty} unit="instance" live=${live}>No service runs on this node.<//>`}
         </section>`)}
     <//>`;
 }
 
-function Instances({ rows, node, ofHost, total }) {
+function Instances({ rows, node, ofHost, isDrained, total }) {
   return html`<table class="checks" aria-rowcount=${total + 1}>
     <thead><tr><th>Service</th><th>Status</th><th>Checks</th></tr></thead>
     <tbody>${rows.map((service) => html`<tr key=${service.ID}>
@@ -108,7 +108,7 @@ function Instances({ rows, node, ofHost, total }) {
         <div class="quiet">${service.ID !== service.Service && `${service.ID} · `}${address(service.Address || node.Address, service.Port)}</div></th>
       <td><${State} status=${service.status} /></td>
       <td><${CheckList} checks=${service.checks} />
-        ${!REMOTE && html`<${Maintenance} node=${node.Node} service=${service} checks=${[...ofHost, ...service.checks]} />`}</td>
+        ${!REMOTE && html`<${Maintenance} node=${node.Node} service=${service} checks=${[...ofHost, ...service.checks]} isDrained=${isDrained} />`}</td>
     </tr>`)}</tbody>
   </table>`;
 }

@@ -1,9 +1,9 @@
 // Routing of one service: how its calls are split, who changed that, and the way back.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
-import { Refusal, ask, path } from "../api.js";
+import { Refusal, ask, kept, path } from "../api.js";
 import { Asking, Owner, Warnings, useWrites } from "../actions.js";
-import { ownedLike } from "../difference.js";
+import { operationOf, ownedLike } from "../difference.js";
 import { ago, moment } from "../figures.js";
 import { count, shellWord, subsetOf } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
@@ -19,6 +19,9 @@ const WHOLE = 10_000; // all calls, in hundredths of a percent
 
 /** The changes that concern the routing of a service, of those of all entries with its name. */
 export const routingChanges = (rows, name) => rows.filter((row) => row.Name === name && Object.hasOwn(WORDS, row.Kind));
+
+/** Return the key in `kept` of the typed weights of a service. */
+export const draftOf = (name) => `split ${name}`;
 
 /** Return whether a service has routing of its own, now or before its last changes. */
 export const isRouted = (splitter, changes) => splitter !== null || changes.some((row) => row.Kind !== "service-defaults");
@@ -40,9 +43,13 @@ export function Routing({ name, splitter, changes, calls, versions, reload, isEd
     const split = undo.Changes.find((change) => change.Kind === SPLITTER);
     run(put(path`mesh/rollback/${name}?cas=${undo.LastChange}`), { verb: "undone", isSeen: split && hasSplit(split.Entry) });
   };
+  const close = (state) => {
+    kept.delete(draftOf(name));
+    edit(state);
+  };
   const save = (Operations) => {
     const body = JSON.stringify({ Operations });
-    run(put("mesh/config", body), { id: body, done: "Saved: the new split is active.", isSeen: hasSplit(Operations.at(-1).Write), after: () => edit(false) });
+    run(put("mesh/config", body), { id: body, done: "Saved: the new split is active.", isSeen: hasSplit(Operations.at(-1).Write), after: () => close(false) });
   };
   // The undo arrives later, so it comes last: it must not take the place of a button under the pointer.
   return html`<section class="card routing" aria-label="Routing">
@@ -50,19 +57,20 @@ export function Routing({ name, splitter, changes, calls, versions, reload, isEd
       ? html`<${Split} legs=${splitter.Splits} name=${name} calls=${calls} />`
       : html`<div><h2>Traffic split</h2><p class="quiet">The calls to ${name} are not split.</p></div>`}
     ${isEditing
-      ? html`<${Editor} name=${name} splitter=${splitter} versions=${versions} save=${save} cancel=${() => edit(null)} />`
+      ? html`<${Editor} name=${name} splitter=${splitter} versions=${versions} save=${save} cancel=${() => close(null)} />`
       : html`<div class="row">
           <button disabled=${lack} onClick=${() => edit(true)}>${splitter ? "Change the split…" : "Split the calls…"}</button>
           ${undo?.IsOfRollout && html`<a href=${path`#/rollouts/${name}`}>A rollout made the last change</a>`}
-          ${undo && !undo.IsOfRollout && html`<${Undo} changes=${undo.Changes} name=${name} lack=${lack} run=${takeBack} />`}
+          ${undo?.Changes && !undo.IsOfRollout && html`<${Undo} changes=${undo.Changes} name=${name} lack=${lack} run=${takeBack} />`}
           <${Lack} text=${lack} />
         </div>`}
+    ${!isEditing && undo?.reason && html`<p class="quiet">No undo is available: ${undo.reason}</p>`}
     <${Owner} entry=${splitter} />${outcome}
     ${changes.length > 0 && html`<${History} changes=${changes} />`}
   </section>`;
 }
 
-/** Ask what an undo would restore, anew after each change. null: nothing, or the registry does not tell. */
+/** Ask what an undo would restore, or the `reason` why there is none, anew after each change. null: the registry does not tell. */
 function useUndo(name, revision) {
   const [undo, setUndo] = useState(null);
   useEffect(() => {
@@ -70,7 +78,7 @@ function useUndo(name, revision) {
     if (revision) ask(path`mesh/rollback/${name}?dry-run`, { method: "PUT", signal: end.signal }).then(
       ({ data }) => setUndo(data),
       (error) => {
-        if (error instanceof Refusal) setUndo(null);
+        if (error instanceof Refusal) setUndo(error.isDenial || error.isOutage ? null : { reason: error.message });
         else if (!end.signal.aborted) throw error;
       },
     );
@@ -79,15 +87,13 @@ function useUndo(name, revision) {
   return undo;
 }
 
-/** The button says which split comes back: "Undo: back to v1 90 %, v2 10 %". Other changes need a question. */
+/** The button names the resulting split. That split may be new: the undo of a first split gives all calls to its first part. */
 function Undo({ changes, name, lack, run }) {
   const split = changes.find((change) => change.Kind === SPLITTER);
-  if (!split) {
-    const what = `the last change of the ${changes.map((change) => WORDS[change.Kind]).join(" and ")}`;
-    const operations = changes.map(({ Kind, Name, Entry }) => (Entry ? { Write: { ...Entry, Kind, Name } } : { Delete: { Kind, Name } }));
-    return html`<${Asking} label="Undo ${what}" question="Undo ${what} of ${name}?" sure="Undo it" lack=${lack} run=${run}><${Warnings} operations=${operations} /><//>`;
-  }
-  return html`<button class="undo" disabled=${lack} onClick=${run}>Undo: back to ${split.Entry ? shares(split.Entry.Splits, name) : "no split"}</button>`;
+  const what = `the last change of the ${changes.map((change) => WORDS[change.Kind]).join(" and ")}`;
+  const result = split && (split.Entry ? `set ${shares(split.Entry.Splits, name)}` : "remove the split");
+  return html`<${Asking} label=${split ? `Undo: ${result}` : `Undo ${what}`} question="Undo ${what} of ${name}${split ? `, and ${result}` : ""}?"
+    sure="Undo it" lack=${lack} run=${run}><${Warnings} operations=${changes.map(operationOf)} /><//>`;
 }
 
 /** Return the calls to a part of the split. The name of a target begins with subset and service. */
@@ -119,7 +125,8 @@ function History({ changes }) {
 
 /** Form for a new split. `base` is the splitter that the user has begun with: a newer one is not overwritten. */
 function Editor({ name, splitter, versions, save, cancel }) {
-  const [base, setBase] = useState(splitter);
+  const draft = kept.get(draftOf(name));
+  const [base, setBase] = useState(draft ? draft.base : splitter);
   const [legs, setLegs] = useState(null);
   const [defaults, setDefaults] = useState(null); // the entry to write first, if the calls are not HTTP yet
   const [error, setError] = useState("");
@@ -127,7 +134,7 @@ function Editor({ name, splitter, versions, save, cancel }) {
     const end = new AbortController();
     Promise.all([readLegs(name, base, versions, end.signal), readDefaults(name, end.signal)]).then(
       ([parts, entry]) => {
-        setLegs(parts);
+        setLegs(parts.map((leg) => ({ ...leg, text: draft?.texts.get(JSON.stringify(leg.fields)) ?? leg.text })));
         setDefaults(entry);
       },
       (reason) => {
@@ -141,7 +148,11 @@ function Editor({ name, splitter, versions, save, cancel }) {
   if (!legs) return null;
   if (legs.length < 2) return html`<${Subsets} name=${name} version=${versions.at(-1)} /><div class="row">${back}</div>`;
   const left = WHOLE - legs.reduce((sum, leg) => sum + hundredths(leg), 0);
-  const change = (at, text) => setLegs(legs.map((leg, other) => {
+  const keep = (typed) => {
+    kept.set(draftOf(name), { base, texts: new Map(typed.map((leg) => [JSON.stringify(leg.fields), leg.text])) });
+    setLegs(typed);
+  };
+  const change = (at, text) => keep(legs.map((leg, other) => {
     if (at === other) return { ...leg, text };
     const rest = WHOLE - hundredths({ text });
     return legs.length === 2 && rest >= 0 && rest <= WHOLE ? { ...leg, text: String(rest / 100) } : leg;
@@ -159,6 +170,7 @@ function Editor({ name, splitter, versions, save, cancel }) {
   };
   const beginAnew = () => {
     setLegs(null); // at once: the old shares must not be saved over the new split
+    kept.delete(draftOf(name));
     setBase(splitter);
   };
   const isOld = splitter?.ModifyIndex !== base?.ModifyIndex;
@@ -167,7 +179,7 @@ function Editor({ name, splitter, versions, save, cancel }) {
       <span>${target(leg.fields, name)}</span>
       <span><input type="number" min="0" max="100" step="0.01" required value=${leg.text} onInput=${(event) => change(at, event.target.value)} /> %</span>
       ${leg.healthy !== undefined && html`<span class=${leg.healthy || !hundredths(leg) ? "quiet" : "bad"}>
-        ${leg.healthy ? count(leg.healthy, "healthy instance") : `no healthy instance${hundredths(leg) ? ": its calls fail" : ""}`}</span>`}
+        ${leg.healthy ? count(leg.healthy, "healthy instance") : `no healthy instance${hundredths(leg) ? `: its calls ${leg.failover ? "go to its failover" : "fail"}` : ""}`}</span>`}
     </label>`)}
     ${subsets && html`<p class="quiet">Saving defines subsets by the version of the instances. Instances of other versions get no calls.</p>`}
     ${base?.Splits.some((leg) => leg.Raftreg) && html`<p class="quiet">A rollout made this split. If it still runs, your change ends it.</p>`}
@@ -193,7 +205,7 @@ const hundredths = ({ text }) => Math.round(Number(text) * 100);
 async function readLegs(name, splitter, versions, signal) {
   const { data } = await ask(path`config/${RESOLVER}/${name}`, { accept: [404], signal });
   const resolver = data.Kind ? data : ownedLike({ Kind: RESOLVER, Name: name }, splitter);
-  const { Subsets = {}, DefaultSubset } = resolver;
+  const { Subsets = {}, DefaultSubset, Failover = {} } = resolver;
   // The mark of a rollout is left out: it compares only its own splits.
   const legs = (splitter?.Splits ?? []).map(({ Raftreg, Weight = 0, ...fields }) => ({ fields, text: String(Weight), isOld: true }));
   const known = new Set(legs.filter(({ fields }) => !fields.Service || fields.Service === name).map(({ fields }) => fields.ServiceSubset));
@@ -206,6 +218,7 @@ async function readLegs(name, splitter, versions, signal) {
   if (!splitter && legs.length) (legs.find(({ fields }) => fields.ServiceSubset === DefaultSubset) ?? legs[0]).text = "100";
   await Promise.all(legs.slice(0, SUBSETS_MAX).map(async (leg) => {
     const subset = !leg.fields.Service || leg.fields.Service === name ? Subsets[leg.fields.ServiceSubset] : null;
+    leg.failover = Object.hasOwn(Failover, leg.fields.ServiceSubset) || "*" in Failover;
     if (subset || leg.filter) leg.healthy = await healthy(name, leg.filter ?? subset.Filter ?? "", signal);
   }));
   return legs;

@@ -1,15 +1,15 @@
 // One service: its last minutes, its split, its instances with the output of their checks, and its calls.
 
 import { html, useState } from "../vendor/preact.js";
-import { REMOTE, path } from "../api.js";
+import { REMOTE, kept, path } from "../api.js";
 import { sum, troubleOf } from "../calls.js";
 import { percent } from "../figures.js";
 import { CheckList, Empty, Labels, Page, Some, State, Verdict, address, count, pairs, stateOf, useLive, visible, worstFirst } from "../parts.js";
-import { Problems, isOfCheck, useProblems, verdictOfList } from "../problems.js";
+import { Problems, isDrained, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 import { Past, Reasons, TimeSelector } from "./history/instances.js";
 import { Gone, Maintenance } from "./instance_actions.js";
 import { Recent } from "./recent.js";
-import { Routing, isRouted, routingChanges } from "./routing.js";
+import { Routing, draftOf, isRouted, routingChanges } from "./routing.js";
 import { statusOf } from "./services.js";
 import { CallTable, NoCalls, Rate } from "./traffic.js";
 
@@ -20,7 +20,8 @@ export function Service({ name, params, datacenters }) {
     <${Some} rows=${withStatus(entries)}>${(rows) => html`<${InstanceTable} rows=${rows} total=${entries.length} calls=${[]} />`}<//>`}<//>`;
 }
 
-const withStatus = (entries) => entries.map((entry) => ({ ...entry, status: stateOf(entry.Checks) })).sort(worstFirst);
+const withStatus = (entries, hosts) => entries.map((entry) => ({ ...entry, isAway: isDrained(hosts, entry.Node.Node) }))
+  .map((entry) => ({ ...entry, status: entry.isAway ? "maintenance" : stateOf(entry.Checks) })).sort(worstFirst);
 
 function Present({ name, datacenters }) {
   const live = useLive(
@@ -33,9 +34,9 @@ function Present({ name, datacenters }) {
     path`history/why/${name}`,
   );
   const problems = useProblems({ subject: `service ${name}`, holds: (row) => !isOfCheck(row) });
-  const [isEditing, edit] = useState(null); // false after a save: the card stays for its outcome
+  const [isEditing, edit] = useState(kept.has(draftOf(name)) || null); // false after a save: the card stays for its outcome
   const [health, traffic, versions, found, breakers, history, why] = live.answers ?? [];
-  const instances = withStatus(health?.data ?? []);
+  const instances = withStatus(health?.data ?? [], useProblems().hosts);
   const edges = traffic?.data?.Edges ?? [];
   const callers = edges.filter((edge) => edge.Destination === name);
   const called = edges.filter((edge) => edge.Source === name);
@@ -109,7 +110,7 @@ function Instance({ entry, calls, reload }) {
     <td><${State} status=${status} />
       ${calls.length > 0 && html`<div class="quiet small"><${Rate} rows=${calls.filter((row) => keys.includes(row.Instance))} /></div>`}</td>
     <td><${CheckList} checks=${checks} sidecar=${sidecar} />
-      ${reload && html`<${Maintenance} node=${node.Node} service=${service} checks=${checks} />`}
+      ${reload && html`<${Maintenance} node=${node.Node} service=${service} checks=${checks} isDrained=${entry.isAway} />`}
       ${reload && status === "critical" && html`<${Gone} entry=${entry} reload=${reload} />`}</td>
   </tr>`;
 }

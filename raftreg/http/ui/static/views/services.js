@@ -2,8 +2,8 @@
 
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { ask, path } from "../api.js";
-import { Empty, Labels, LongBody, Page, Search, State, Verdict, count, noneVisible, useLive, useSearchText } from "../parts.js";
-import { Problems, awayText, isAlarm, isOfCheck, useProblems, verdictOfList } from "../problems.js";
+import { Empty, Labels, LongBody, Page, Search, State, Verdict, count, isMaintenance, noneVisible, useLive, useSearchText } from "../parts.js";
+import { Problems, awayText, isAlarm, isDrained, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 
 const MATCHES_MAX = 1_000; // on a page of the API
 const SERVERS = "consul"; // the service of the registry's servers; its version is that of Consul's API
@@ -33,8 +33,8 @@ export function Services({ datacenters }) {
   const live = useLive(ALL, "operator/usage");
   const [all, usage] = live.answers ?? [];
   const search = useSearch(text.trim(), all?.index);
-  const services = all?.data ?? NONE;
   const problems = useProblems();
+  const services = useDrains(all?.data ?? NONE, problems.hosts);
   const troubles = useTroubles(problems.rows);
   const { bad, shownBad, shownGood } = useMemo(() => sorted(services, troubles, search.holds), [services, troubles, search.holds]);
   return html`
@@ -49,6 +49,22 @@ export function Services({ datacenters }) {
         ${shownGood.length > 0 && html`<${Table} title=${problems.isWhole ? "Healthy" : "Checks pass"} rows=${shownGood} isSure=${problems.isWhole} />`}
         ${!shownBad.length && !shownGood.length && html`<${Nothing} text=${text} live=${live} />`}`}
     <//>`;
+}
+
+/** Return the `services` with the instances of drained `hosts` counted as maintenance. The registry counts only checks. */
+export function useDrains(services, hosts) {
+  const [rows, setRows] = useState(NONE);
+  const silent = JSON.stringify(hosts?.Drained.filter((host) => host.State === "silent") ?? []);
+  useEffect(() => {
+    if (silent === "[]") return setRows(NONE);
+    const end = new AbortController();
+    ask(`health/services?sidecars&status=critical&instances&page-size=${MATCHES_MAX}`, { signal: end.signal }).then(({ data }) => setRows(data.Services), () => {});
+    return () => end.abort();
+  }, [silent, services.reduce((sum, service) => sum + service.Critical, 0)]);
+  return useMemo(() => {
+    const paused = new Map(rows.map((row) => [row.Name, row.Instances.filter(({ Node, Checks }) => isDrained(hosts, Node.Node) || Checks.some(isMaintenance)).length]));
+    return services.map((each) => (paused.get(each.Name) ? { ...each, Maintenance: Math.min(each.Critical, paused.get(each.Name)) } : each));
+  }, [services, rows]);
 }
 
 const isTrouble = (row) => isAlarm(row) && !isOfCheck(row);
