@@ -118,5 +118,5 @@ async def test_the_map_keeps_its_calls_without_a_leader(api: Running, browser: B
     await browser.js(f"void (send => (window.fetch = {failing}))(fetch)")
     await register(api, "api", "n1", "passing")
     await browser.shows("Stale data", ".age")
-    assert await browser.text("h1") == "Calls to api fail"
+    assert await browser.text("h1") == "Last known: Calls to api fail"
     assert "no calls" not in await browser.text(".map")
