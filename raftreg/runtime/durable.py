@@ -124,7 +124,7 @@ def is_mounted(path: Path) -> bool:
 def beside(path: Path, name: str) -> Path:
     """Return the path of a temporary file that belongs to `path`.
 
-    It is in the same directory, unless `path` is mounted into a directory that can't be written.
+    The file is in the same directory, unless `path` is mounted into a read-only or foreign one.
     """
     is_locked_in = not os.access(path.parent, os.W_OK) and is_mounted(path)
     return Path(tempfile.gettempdir() if is_locked_in else path.parent, name)

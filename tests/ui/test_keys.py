@@ -161,7 +161,7 @@ async def test_a_newer_value_is_not_deleted(api: Running, browser: Browser) -> N
 
 
 async def test_a_key_that_ends_with_a_slash(api: Running, browser: Browser) -> None:
-    """It is created, found in its folder, and deleted without the keys below it."""
+    """Such a key is created, found in its folder, and deleted without the keys below it."""
     await api.json("PUT", "/v1/kv/dir/below")
     await browser.open(f"{api.url}/ui/#/keys")
     await browser.click("input[name=name]")
