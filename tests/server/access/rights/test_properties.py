@@ -144,7 +144,7 @@ def _routes(pattern: str) -> Callable[[World, Rules, Request], bool]:
     return lambda _world, _rules, request: bool(re.search(pattern, request.route))
 
 
-#: Requests whose responses depend on hidden rows, by reason (docs/operations/access-control.md).
+#: Requests whose responses depend on hidden rows, by reason (docs/reference/permissions.md).
 EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
     "A writer learns that a node exists and that an id is taken, as it can't take it over": (
         _meets_hidden_row
