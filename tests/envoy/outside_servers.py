@@ -18,7 +18,7 @@ class TlsServer(NamedTuple):
         key: Kind of the server's key, for `openssl req -newkey`.
         options: Options of `openssl s_server`.
         status: Status of a call.
-        envoy: The status with Envoy, if docs/guides/envoy.md lists a difference.
+        envoy: The status with Envoy, if docs/reference/envoy.md lists a difference.
         renegotiates: The server asks for a client certificate after each request.
     """
 

@@ -42,7 +42,7 @@ class Exchange(msgspec.Struct, frozen=True):
     Attributes:
         request, response: Bytes of client and server. The server then closes its connection.
         outcome: Expected result.
-        envoy: Expected result with Envoy, if docs/guides/envoy.md lists a difference.
+        envoy: Expected result with Envoy, if docs/reference/envoy.md lists a difference.
     """
 
     request: bytes = GET

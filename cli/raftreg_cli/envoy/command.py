@@ -70,7 +70,7 @@ def envoy(
 
     The sidecar registers itself with the agent, as `raftreg proxy` does. The agent sends Envoy its
     configuration and each change. Arguments after `--` are for Envoy. After SIGTERM Envoy finishes
-    open requests, then exits. docs/guides/envoy.md lists the differences to `raftreg proxy`.
+    open requests, then exits. docs/reference/envoy.md lists the differences to `raftreg proxy`.
     """  # noqa: D301  # click reads the \b
     if print_hosts:
         echo_hosts(settings)

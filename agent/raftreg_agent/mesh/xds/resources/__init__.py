@@ -1,5 +1,5 @@
 """Converts a `ProxyConfig` to Envoy's listeners, routes, clusters, endpoints and secrets. Pure.
 
 `raftreg.mesh` reads routes, settings and targets, as for our own sidecar. These modules only
-convert them. docs/guides/envoy.md lists the differences in behaviour.
+convert them. docs/reference/envoy.md lists the differences in behaviour.
 """
