@@ -1,4 +1,4 @@
-"""The tables of docs/guides/services.md agree with the readers of services and checks."""
+"""The tables of docs/reference/registry.md agree with the readers of services and checks."""
 
 import re
 from typing import get_origin, get_type_hints
@@ -11,7 +11,7 @@ from raftreg.schema.catalog.service_definition import ServiceBody
 from raftreg.schema.fields import Unlisted
 from tests.support.wheel import ROOT
 
-PAGE = (ROOT / "docs/guides/services.md").read_text()
+PAGE = (ROOT / "docs/reference/registry.md").read_text()
 
 
 def rows(heading: str) -> list[list[str]]:

@@ -13,7 +13,7 @@ from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg_cli.main import cli
 
 Surface = dict[str, Any]
-#: The modules that programs may import, as docs/guides/python-client.md lists them.
+#: The modules that programs may import, as docs/reference/python.md lists them.
 PUBLIC_MODULES = (
     "raftreg.client",
     "raftreg.client.sync",

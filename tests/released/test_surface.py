@@ -36,7 +36,7 @@ async def test_nothing_of_the_last_release_is_gone(dev):
 
 def test_documents_import_only_the_modules_that_they_call_public():
     root = Path(__file__).parents[2]
-    section = (root / "docs/guides/python-client.md").read_text().partition("## Public modules")[2]
+    section = (root / "docs/reference/python.md").read_text().partition("## Public modules")[2]
     assert tuple(re.findall(r"^\| `([\w.]+)`", section, re.MULTILINE)) == PUBLIC_MODULES
     files = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("deploy/**/*.py")]
     text = "".join(file.read_text() for file in files)

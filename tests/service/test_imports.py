@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[2] / "docs/guides/python-client.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/python.md"
 #: A token file, and a request, which fails.
 CALL = """
 from raftreg.client.sync import RegistryClient
