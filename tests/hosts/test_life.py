@@ -38,7 +38,7 @@ async def test_from_the_installation_to_the_removal(cluster):
 
     await host.run("sudo systemctl enable --now raftreg-proxy@db")
     await server.until("curl -s 127.0.0.1:8500/v1/catalog/services", "db-sidecar-proxy")
-    await cluster.follow(section("docs/operations/uninstalling.md", "Uninstalling"))
+    await cluster.follow(section(DEPLOY, "Uninstalling"))
     assert (
         await host.run("sudo find /etc /opt /var/lib /usr/bin /usr/local -name '*raftreg*'") == ""
     )
