@@ -3,7 +3,7 @@
 # The environment lives in .venv and is built from requirements/*.txt: pinned and hashed, no download
 # addresses, so that any index or mirror that pip is set up for will serve it.
 
-# The oldest Python that raftreg runs on comes first: the fuzzer has wheels only for it (ADR 63).
+# The oldest Python that raftreg runs on comes first: the fuzzer has wheels only for it.
 OLDEST := $(shell cat .python-version)
 PYTHON ?= $(shell command -v python$(OLDEST) || command -v python3.15 || command -v python3)
 VENV   := .venv

@@ -1,7 +1,7 @@
 """Data types of the registry: immutable values that all packages share.
 
 Field names are Consul's in snake case; `raftreg.schema.catalog.json` makes the JSON for clients.
-`create_index` and `modify_index` are registry indexes (ADR 0004): the registry index grows by one
+`create_index` and `modify_index` are registry indexes (ADR 3): the registry index grows by one
 with each applied command.
 
 Rows that exist in large numbers have `gc=False`, since they form no cycles. Otherwise each full
@@ -323,7 +323,7 @@ class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Origin of a cluster (ADR 0031). The state stores it, and consensus compares it with peers.
+    """Origin of a cluster (ADR 31). The state stores it, and consensus compares it with peers.
 
     Attributes:
         id: Id of the cluster: that of the recovery that has founded it, or else its registry's

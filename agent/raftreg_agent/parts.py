@@ -1,4 +1,4 @@
-"""The shared context of an agent's subjects, and their contributions (ADR 70).
+"""The shared context of an agent's subjects, and their contributions.
 
 Each subject has a function `setup(context, parts, ...)`, whose further arguments are the subjects
 that it needs. `LocalAgent` and `AgentApp` are the lists of these calls.

@@ -1,4 +1,7 @@
-"""HTTP connections: sends one request to one server (docs/adr/0032).
+"""HTTP connections: sends one request to one server.
+
+The transport uses h11, since the import of aiohttp would double the time of a command. The price is
+a third to a half more CPU time for a small request.
 
 Writes are never repeated here: a definite failure of the second request could hide a first one
 that took effect. Requests that must not be sent twice get a new connection each, because a server

@@ -2,6 +2,7 @@
 
 The backoff is exponential with jitter (M. Brooker, "Exponential Backoff And Jitter", AWS
 Architecture Blog, 2015), so that clients that lost the same leader do not all return at once.
+Libraries such as stamina retry one call; this client waits only between rounds over all servers.
 """
 
 from collections.abc import Sequence

@@ -8,6 +8,9 @@ A block says the same as an assignment of an object, and a label is the name of 
 `a "b" { c = 1 }` is `a = { b = { c = 1 } }`. Several blocks of one name are a list, and so are
 lists; of other values of one name the last one counts. HCL does not tell a single block from a list
 of one: `raftreg.schema.bodies` decides that by the type of the field.
+
+No library reads these files correctly: `pyhcl` 0.4.5 does not decode escapes, and `python-hcl2` 8.2
+refuses quoted names and needs 2.7 s for its first file.
 """
 
 import json  # noqa: TID253 - msgspec refuses raw tabs in a string, which HCL allows

@@ -3,7 +3,7 @@
 A command has no hidden inputs: ids and lengths are chosen before it is proposed, and the time comes
 with the log entry. Servers of two versions share one log during an upgrade, so a new field needs a
 default and a new command a new tag (`raftreg.core.levels`). Names of fields and tags are part of
-the log format. ADR 0004 explains how commands advance the registry index.
+the log format. ADR 3 explains how commands advance the registry index.
 """
 
 import enum

@@ -1,4 +1,4 @@
-"""Drains: maintenance that the leader has allowed, kept as configuration entries (ADR 74).
+"""Drains: maintenance that the leader has allowed, kept as configuration entries (ADR 8).
 
 Only the leader writes entries of the kind `DRAIN`. It is not in `KINDS`, so users can't write it.
 The agent owns the maintenance check. A drain orders its start and its end, and otherwise follows

@@ -7,7 +7,8 @@ budget. Stored patterns were checked when they were written, and are compiled wi
 An agent loads RE2, which takes 3 MiB, for its first expression; each function here may then raise
 `NotLoaded`. Servers and proxies load it at their start.
 
-See https://github.com/google/re2/wiki/Syntax and docs/adr/0010-filters-by-re2.md.
+Python's `re` backtracks, so ten characters could block a server for hours. RE2 also has the syntax
+of Go, in which clients write: https://github.com/google/re2/wiki/Syntax.
 """
 
 import re

@@ -27,7 +27,7 @@ from raftreg.core.snapshots.staging import Staging
 
 
 class Part(enum.Enum):
-    """What a restore does with an attribute of the state (ADR 58)."""
+    """What a restore does with an attribute of the state (ADR 31)."""
 
     DATA = enum.auto()  #: it is copied
     ACCESS = enum.auto()  #: it is copied only by an option, or into an empty cluster

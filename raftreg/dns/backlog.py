@@ -1,4 +1,4 @@
-"""Datagrams that wait for their turn (ADR 51). Pure.
+"""Datagrams that wait for their turn (ADR 29). Pure.
 
 The kernel's queue drops the queries of all programs when one of them fills it.
 """

@@ -1,4 +1,4 @@
-"""Cluster time: the clock by which the leader stamps entries (ADR 0006). No I/O."""
+"""Cluster time: the clock by which the leader stamps entries (ADR 6). No I/O."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Decides whether a server belongs to the cluster of an agent (ADR 26). Pure.
+"""Decides whether a server belongs to the cluster of an agent (ADR 7). Pure.
 
 An agent keeps to the first cluster that it finds with a leader. A server belongs to that cluster if
 it has the cluster's id, is a known member, or replaces either since a recovery. Members count

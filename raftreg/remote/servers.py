@@ -10,7 +10,7 @@ Requests therefore wait neither for DNS nor for servers that have left the clust
 fleet, agents that still have a link to a member spread these questions over time: the servers are
 probably just slow.
 
-A server of a recovered cluster tells which clusters and servers that one replaces (ADR 0031). It is
+A server of a recovered cluster tells which clusters and servers that one replaces (ADR 31). It is
 also used at the address of another member. From then on the agent ignores the replaced servers, and
 uses an address of `join` only after it has asked who is there.
 

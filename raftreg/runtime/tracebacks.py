@@ -1,4 +1,4 @@
-"""Ends the reference cycles of handled errors (ADR 55).
+"""Ends the reference cycles of handled errors (ADR 54).
 
 A future, stream or connection keeps its error. The error's traceback has the frames that it has
 passed, and their variables lead back to that object. So the last handler drops the traceback.

@@ -56,7 +56,7 @@ from raftreg.server.view import wiring as view
 class RegistryServer:
     """HTTP API and background tasks of a server, on top of its replica.
 
-    Each subject wires itself in the `setup` of its folder (ADR 70). The attributes are the results.
+    Each subject wires itself in the `setup` of its folder. The attributes are the results.
 
     Args:
         settings: Addresses and limits.

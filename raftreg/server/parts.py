@@ -1,4 +1,8 @@
-"""Collects what the subjects of a server contribute: routes, tasks, rules and metrics (ADR 70)."""
+"""Collects what the subjects of a server contribute: routes, tasks, rules and metrics.
+
+A subject gets those that it needs as arguments of its `setup`. There is no registry that imports
+fill, so mypy checks each dependency, and the list in `RegistryServer` shows their order.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable

@@ -2,7 +2,7 @@
 
 `default` and `consistent` are both linearizable here: a majority confirms a read index, then this
 server's own state answers (Raft dissertation, section 6.4). `stale` answers from this server's
-state at once, if it has any. Other reads wait only while the state is current (ADR 37).
+state at once, if it has any. Other reads wait only while the state is current (ADR 7).
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A closed connection is freed at once, without the garbage collector (ADR 55).
+"""A closed connection is freed at once, without the garbage collector (ADR 54).
 
 Three servers, an agent, three sidecars and an edge run in this process, on uvloop as in production.
 """

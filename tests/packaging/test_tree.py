@@ -19,6 +19,7 @@ SHIPPED = sorted(file for package in PACKAGES for file in package.rglob("*.py"))
 HARNESS = sorted((ROOT / "jepsen_like").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md")])
+RECORDS = sorted(ROOT.glob("docs/adr/[0-9]*.md"))
 TEXTS = [
     *SHIPPED,
     *HARNESS,
@@ -164,14 +165,29 @@ def defined(source: str) -> set[str]:
     return methods | {node.name for node in top}
 
 
-def test_decisions_are_numbered_and_named() -> None:
-    """The records of decisions are 0001, 0002, … and each says its status."""
-    records = sorted((ROOT / "docs" / "adr").glob("*.md"))
-    assert [int(record.name[:4]) for record in records] == list(range(1, len(records) + 1))
-    for record in records:
+def test_decisions_have_one_form_and_are_listed() -> None:
+    """Each record has a number of its own, the usual sections, and its title in the index."""
+    index = (ROOT / "docs/adr/README.md").read_text()
+    assert len({record.name[:4] for record in RECORDS}) == len(RECORDS)
+    for record in RECORDS:
         text = record.read_text()
-        assert text.startswith(f"# {int(record.name[:4])}. ")
-        assert "\nStatus: " in text
+        title = text.partition("\n")[0].removeprefix("# ")
+        assert title.startswith(f"{int(record.name[:4])}. ")
+        assert f"[{title}]({record.name})" in index
+        sections = re.findall(r"^## (?!Alternatives)(.+)", text, re.MULTILINE)
+        assert sections == ["Problem", "Decision", "Price"], record.name
+
+
+def test_decisions_that_are_named_exist() -> None:
+    """The numbers of records have gaps, so a mention by number can lead nowhere."""
+    numbers = {int(record.name[:4]) for record in RECORDS}
+    gone = [
+        f"{file.relative_to(ROOT)}: {number}"
+        for file in TEXTS
+        for number in re.findall(r"\bADR\s+(\d+)", file.read_text())
+        if int(number) not in numbers
+    ]
+    assert gone == []
 
 
 def test_the_changelog_knows_the_version() -> None:

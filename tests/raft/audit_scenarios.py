@@ -1,7 +1,7 @@
 """Schedules that make released PySyncObj break a guarantee, written once for two engines.
 
 Each one gets the class of a lab (plain PySyncObj, or raftreg's engine), steps a cluster message by
-message, and returns its findings. Names such as S1 and M4 are those of ADR 0001.
+message, and returns its findings. Names such as S1 and M4 are those of ADR 1.
 """
 
 # ruff: noqa: D102 - the methods of `Lab` are explained where ours are, in lab.py

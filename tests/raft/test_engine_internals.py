@@ -1,7 +1,7 @@
 """Private parts of PySyncObj that `raftreg/raft/engine.py` uses, and that it never unpickles.
 
 If a test of the first half fails, PySyncObj has changed: compare the changed method with engine.py
-and the findings of ADR 0001, run test_pysyncobj_faults.py and `make sim`, then update the hash.
+and the findings of ADR 1, run test_pysyncobj_faults.py and `make sim`, then update the hash.
 """
 
 import hashlib
@@ -79,7 +79,7 @@ def test_the_version_is_the_one_that_was_read() -> None:
 def test_a_method_that_we_rely_on_is_unchanged(name: str) -> None:
     """The engine runs between these lines; a change to them can break a rule of the envelope."""
     assert source_hash(name) == PINNED[name], (
-        f"SyncObj.{name} has changed: read it again beside raftreg/raft/engine.py and ADR 0001"
+        f"SyncObj.{name} has changed: read it again beside raftreg/raft/engine.py and ADR 1"
     )
 
 

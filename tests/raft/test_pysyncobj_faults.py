@@ -1,4 +1,4 @@
-"""Faults of released PySyncObj, which raftreg's engine must not have (findings of ADR 0001).
+"""Faults of released PySyncObj, which raftreg's engine must not have (findings of ADR 1).
 
 Each schedule first runs on plain PySyncObj, where it must show the fault. Other tests cover S4 and
 S5 (no sync, compaction in place: test_journal_kill9, test_journal_crash_points), S6 (no checksums:

@@ -1,4 +1,4 @@
-"""Admission of requests at an agent (ADR 51). Lease, checks and view need none."""
+"""Admission of requests at an agent (ADR 29). Lease, checks and view need none."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine

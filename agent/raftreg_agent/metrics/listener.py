@@ -1,7 +1,8 @@
 """The listener on `metrics_port`: metrics and their targets for Prometheus, and nothing else.
 
-It takes no token. It answers only this host, the other hosts of the cluster, and `metrics_allow`
-(docs/adr/0043-metrics-by-address.md). No response waits for a server or a leader.
+It takes no token, which would cross the network in plaintext: agents have no certificate. It
+answers only this host, `metrics_allow`, and the other hosts of the cluster, whose users can read
+the same names in the catalog. No response waits for a server or a leader.
 """
 
 import asyncio

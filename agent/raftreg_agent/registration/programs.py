@@ -1,4 +1,4 @@
-"""Instances that belong to a `raftreg run` (ADR 53).
+"""Instances that belong to a `raftreg run` (ADR 33).
 
 The owner keeps a request open, the *hold*. The kernel closes its connection when the owner dies,
 which no pause or overload of the agent does. Without a hold, the TTL of the owner's check decides.

@@ -1,4 +1,4 @@
-"""Keeps the pauses of the garbage collector short, in servers and agents (ADR 55).
+"""Keeps the pauses of the garbage collector short, in servers and agents (ADR 54).
 
 A full collection reads all objects. With the connections of 10,000 agents it would take longer than
 the election timeout. So full collections come early, and the survivors of one that took

@@ -1,4 +1,4 @@
-"""Gives the memory of a burst back to the system (ADR 55).
+"""Gives the memory of a burst back to the system (ADR 54).
 
 Python collects garbage only while the number of objects grows, so the cycles of a burst would stay.
 glibc returns only the end of its heap, so one live block would keep all free memory below it.

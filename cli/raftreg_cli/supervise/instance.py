@@ -1,4 +1,4 @@
-"""The registration of one `raftreg run` at its agent (ADR 53)."""
+"""The registration of one `raftreg run` at its agent (ADR 33)."""
 
 import asyncio
 from contextlib import suppress

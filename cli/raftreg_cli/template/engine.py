@@ -5,6 +5,9 @@ is an error, not an empty place in a configuration file. While a template is ren
 (`service("web")`) are recorded. A query without a result returns an empty one, and the text is
 discarded: the caller fetches the missing results and renders again. A template with too many
 queries gets their results from a few larger ones (`shared`).
+
+Data is never evaluated as a template, since anybody who may register a service controls some of it.
+The sandbox limits what a template can do, not how long it takes.
 """
 
 import ipaddress

@@ -1,7 +1,9 @@
 """Finds address, CA and token for commands, sidecars and Python clients.
 
 The order is: arguments, variables, the `client.toml` of the context, and that of the host.
-Clients that are given no address all use one registry, or are refused (ADR 68).
+Clients that are given no address all use one registry, or are refused. Otherwise a program could
+register at `raftreg dev` and write its keys to production. `dev` is not preferred, since a script
+would reach production as soon as `dev` has stopped.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The TTL check that ties an instance to one `raftreg run` (ADR 53). Pure.
+"""The TTL check that ties an instance to one `raftreg run` (ADR 33). Pure.
 
 Each `raftreg run` has a check id of its own, so the check also says who owns the instance.
 """

@@ -1,6 +1,6 @@
 """Requests through an aiohttp session that a program has given to its client.
 
-Only such a client imports this module, and with it aiohttp (docs/adr/0032).
+Only such a client imports this module, and with it aiohttp.
 """
 
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Keeps the starts of long deadlines in the state, so that they outlast leaders (ADR 56).
+"""Keeps the starts of long deadlines in the state, so that they outlast leaders (ADR 6).
 
 `State.critical_since` has the checks for which servers remove a host or an instance.
 `State.absent_since` has the joined hosts without a valid lease. Both are in cluster time.

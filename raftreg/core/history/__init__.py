@@ -1,1 +1,1 @@
-"""The history of changes: its records, and the past that follows from them (ADR 0047)."""
+"""The history of changes: its records, and the past that follows from them (ADR 47)."""

@@ -1,1 +1,1 @@
-"""Auth methods, binding rules, and the tokens that workloads get by a login (ADR 49)."""
+"""Auth methods, binding rules, and the tokens that workloads get by a login (ADR 41)."""

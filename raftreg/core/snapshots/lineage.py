@@ -1,4 +1,4 @@
-"""The lineage of a cluster: its id, and the clusters that it replaces since a recovery (ADR 0031).
+"""The lineage of a cluster: its id, and the clusters that it replaces since a recovery (ADR 31).
 
 It is part of the state, so new members get it with their first snapshot, and backups hold it.
 """

@@ -1,4 +1,4 @@
-"""Turns the last known state of a lost cluster into the first state of its successor (ADR 0031).
+"""Turns the last known state of a lost cluster into the first state of its successor (ADR 31).
 
 The lost cluster may have gone on after that state. Clients may have seen higher indexes, and may
 hold locks that the state does not show.
@@ -84,7 +84,7 @@ def replace_mesh_root(state: State, root: Root, *, now_s: int, grace_s: int) -> 
 
 
 def make_drill(state: State, *, cluster_id: str, now_ms: int) -> None:
-    """Do as `make_successor`, but for an unrelated cluster that replaces nothing (ADR 58).
+    """Do as `make_successor`, but for an unrelated cluster that replaces nothing (ADR 31).
 
     The drill has no joins, gets its own mesh CA, and sends no caller to the saved hosts.
     """

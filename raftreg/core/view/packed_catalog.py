@@ -1,4 +1,4 @@
-"""The catalog of an agent, whose instances and checks are compressed (ADR 45).
+"""The catalog of an agent, whose instances and checks are compressed (ADR 7).
 
 Two reads of a row return equal objects, but not always the same one.
 """

@@ -1,4 +1,4 @@
-"""Makes room for new connections at an agent: its clients have no other one to ask (ADR 51)."""
+"""Makes room for new connections at an agent: its clients have no other one to ask (ADR 29)."""
 
 import math
 from collections.abc import Callable, Collection

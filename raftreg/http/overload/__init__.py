@@ -1,1 +1,1 @@
-"""Load shedding: a process with too many requests does its own duties first (ADR 29, ADR 51)."""
+"""Load shedding: a process with too many requests does its own duties first (ADR 29)."""

@@ -4,7 +4,7 @@ Each connection asks before it starts a request. A request that has waited too l
 unread, so it certainly had no effect. Requests that have started are never refused: they wait for
 their next step in a `StepQueue`, and new ones trickle in meanwhile.
 
-Waiting requests take turns by kind, then by flow, then by path (ADR 51).
+Waiting requests take turns by kind, then by flow, then by path.
 """
 
 import asyncio

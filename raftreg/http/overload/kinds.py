@@ -1,4 +1,4 @@
-"""Sorts waiting requests into groups that take turns (ADR 51). Pure.
+"""Sorts waiting requests into groups that take turns (ADR 29). Pure.
 
 The programs of a host have one address and often one token, so their requests must tell them apart.
 A wrong group changes only the order of requests. So heads are searched here, not parsed.

@@ -1,4 +1,4 @@
-"""When a server or an agent is current, and when its waiting queries fail (ADR 37)."""
+"""When a server or an agent is current, and when its waiting queries fail (ADR 7)."""
 
 import asyncio
 import math

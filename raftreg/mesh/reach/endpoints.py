@@ -9,7 +9,7 @@ it may be about to stop, too.
 A sidecar represents its instance: its health is the worst status of both, and metadata, tags and
 weights come from the instance unless the sidecar has its own.
 
-This module decides for all proxies which instances get calls (ADR 44):
+This module decides for all proxies which instances get calls (ADR 14):
 
 * An instance that is deregistered or in maintenance is *withdrawn*: it is left out, and proxies
   drain its connections.

@@ -8,7 +8,7 @@
 
 The default breaker refuses a page that the failures of every instance cover. Outlier detection
 ejects an instance whose failures cover pages that others then serve. Envoy's `breaker.lua` has the
-same table. See docs/adr/0066-a-verdict-covers-only-its-evidence.md.
+same table. See docs/adr/0052-what-a-request-causes-by-itself.md.
 """
 
 import re

@@ -2,7 +2,7 @@
 
 Each server describes its state in its hello. A new server that sees exactly the expected number of
 new servers *pins* that set: it stores the set durably, announces it, and never pins another one. A
-pinned set comes into force when every server in it is known to have pinned it (ADR 0005). Two
+pinned set comes into force when every server in it is known to have pinned it (ADR 5). Two
 different sets that share a server can't both come into force, because that server pins only one.
 
 The first configuration has no feature level, since servers of two versions must pin the same one.

@@ -1,4 +1,4 @@
-"""Keeps a second process with the id of a server out of the cluster (ADR 0005).
+"""Keeps a second process with the id of a server out of the cluster (ADR 5).
 
 A clone, which runs on a copied data directory, has the id of its original. Hellos tell the two
 apart by these fields:

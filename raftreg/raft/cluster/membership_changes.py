@@ -1,11 +1,11 @@
 """Changes of the cluster's configuration, made by the leader on its own or on request.
 
 The leader adds servers that want to join, first as non-voters, and promotes them once they have
-caught up. A server whose data was lost returns with a new id (ADR 0005), so the leader removes its
+caught up. A server whose data was lost returns with a new id (ADR 5), so the leader removes its
 old id first. The leader records new names and addresses of members. It also raises the feature
-level once every member supports a higher one, and as far as no member holds it (ADR 0021).
+level once every member supports a higher one, and as far as no member holds it (ADR 21).
 A level below the oldest one of this version is raised before any other change, whoever is absent or
-holds it (ADR 0069).
+holds it.
 """
 
 import asyncio

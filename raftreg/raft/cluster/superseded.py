@@ -1,4 +1,4 @@
-"""The file by which a server remembers that a recovered cluster has replaced its own (ADR 0031)."""
+"""The file by which a server remembers that a recovered cluster has replaced its own (ADR 31)."""
 
 from typing import Final
 

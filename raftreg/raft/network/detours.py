@@ -1,6 +1,6 @@
 """Carries the messages between two members through a third one while their own path is broken.
 
-The receiver judges a path, since only it can tell a slow line from a silent one (ADR 39):
+The receiver judges a path, since only it can tell a slow line from a silent one (ADR 27):
 
 - Each member sends each other one something at least every second tick: `alive`, if nothing else.
 - A member that has got no byte from a peer for `SILENT_TICKS` reports `unheard` to it at each tick,

@@ -195,7 +195,7 @@ def relation(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> Relation:
 
 
 class Succession(enum.Enum):
-    """Relation between two clusters of which at least one comes from a recovery (ADR 0031)."""
+    """Relation between two clusters of which at least one comes from a recovery (ADR 31)."""
 
     #: This server's cluster has replaced the peer's.
     REPLACES = "replaces"

@@ -1,4 +1,4 @@
-"""Keeps the reads that an agent forwards at a server that is current (ADR 37).
+"""Keeps the reads that an agent forwards at a server that is current (ADR 7).
 
 A waiting query is silent, so it can't tell a quiet server from a lost one. The view can: its server
 sends a beat every second. So queries wait at that server. Only while the view gets old, and queries

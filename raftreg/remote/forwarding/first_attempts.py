@@ -1,4 +1,4 @@
-"""The first attempt of a forwarded request, made without a task, a timeout or h11 (ADR 46).
+"""The first attempt of a forwarded request, made without a task, a timeout or h11 (ADR 11).
 
 The request is written to an idle connection of the client, and a plain response (`PLAIN_HEAD`) ends
 it. After any other response, a lost connection or a delay, `RegistryClient.request` takes over that

@@ -1,4 +1,4 @@
-"""Keeps the cluster time in the log while a deadline runs (ADR 0006).
+"""Keeps the cluster time in the log while a deadline runs (ADR 6).
 
 A restarted server continues from the last stamp in its log. Without these records, a quiet time
 before the restart would be counted a second time.

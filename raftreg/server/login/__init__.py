@@ -1,1 +1,1 @@
-"""Logins: a workload exchanges the JWT of its platform for a token (ADR 49)."""
+"""Logins: a workload exchanges the JWT of its platform for a token (ADR 41)."""

@@ -1,4 +1,4 @@
-"""Tells whose snapshot a restore has (ADR 58). Pure."""
+"""Tells whose snapshot a restore has (ADR 31). Pure."""
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Decides what a restore takes besides data (ADR 58). Pure.
+"""Decides what a restore takes besides data (ADR 31). Pure.
 
 A restore gives nobody a right that the cluster does not give now, unless an option says so. Where
 `apply` can't ensure that at the cluster's feature level, the restore is refused.

@@ -1,4 +1,4 @@
-"""Reads, watches and views whose source is cut off, slow or empty (ADR 37)."""
+"""Reads, watches and views whose source is cut off, slow or empty (ADR 7)."""
 
 import itertools
 from base64 import b64encode
