@@ -1,4 +1,4 @@
-"""The table in docs/reference/limits.md has the values of the code."""
+"""The tables in docs/reference/limits.md have the values of the code."""
 
 import re
 from importlib import import_module
@@ -122,7 +122,7 @@ def test_each_number_of_the_table_is_that_of_its_constant():
     rows = [line.split("|") for line in refusals.splitlines() if line.startswith("| ")]
     stated = {
         what: [int(number.replace(",", "")) * UNITS[unit] for number, unit in found]
-        for _, _, what, limit, *_ in rows
+        for _, what, limit, *_ in rows
         if (found := re.findall(r"(\d[\d,]*) ?(\w*)", limit))
     }
     assert stated == dict(zip(stated, constants(), strict=True))
