@@ -161,12 +161,12 @@ def _styled(cell: str, *, is_header: bool) -> str:
     return click.style(cell, fg=colour, bold=bool(weight) or None) if colour else cell
 
 
-def rich_table(table: Columns, title: str | None = None) -> Table:
+def rich_table(table: Columns) -> Table:
     """Convert a table for rich; words such as "critical" are coloured."""
     from rich.table import Table  # noqa: PLC0415  # heavy
     from rich.text import Text  # noqa: PLC0415
 
-    result = Table(box=None, title=title, title_justify="left", header_style="bold", pad_edge=False)
+    result = Table(box=None, header_style="bold", pad_edge=False)
     for header in table.headers:
         result.add_column(header, overflow="fold")
     for row in table.rows:

@@ -13,14 +13,13 @@ import math
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from ssl import SSLContext
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from raftreg.client.retry import socket_path
 from raftreg.client.threads.forks import forks
-from raftreg.client.tls import ClientTls, TlsOptions
+from raftreg.client.tls import ClientTls
 from raftreg.client.transport.connection import Answer, Connection
 from raftreg.client.transport.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.transport.pool import ConnectionPool
@@ -44,7 +43,6 @@ __all__ = [
     "Request",
     "Response",
     "Tunnel",
-    "default_tls",
     "failure_of",
     "keepalive_socket",
 ]
@@ -100,11 +98,6 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
             return msgspec.json.decode(self.body, type=type_, strict=True)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadAnswer(f"{self.address}: unexpected response: {error}") from error
-
-
-def default_tls() -> SSLContext:
-    """Return a TLS context with the system's certificate authorities and those of SSL_CERT_FILE."""
-    return TlsOptions().context()
 
 
 class HttpTransport:

@@ -57,8 +57,6 @@ class Raw(msgspec.Struct, frozen=True):
 BYTES: Final = Raw()
 #: Plain text.
 PLAIN: Final = Raw("text/plain")
-#: `text/event-stream`, see https://html.spec.whatwg.org/multipage/server-sent-events.html
-EVENTS: Final = Raw("text/event-stream")
 
 
 class AnyOf(msgspec.Struct, frozen=True):

@@ -113,12 +113,12 @@ class Intentions:
             return verdict
         return self._decided(rulings, msgspec.structs.replace(call, path=read), datacenter)
 
-    def shut_out(self, source: str, datacenter: str = "") -> bool:
+    def shut_out(self, source: str) -> bool:
         """Return whether all calls of a source are denied, whatever they request.
 
         False if the deciding intention has permissions, as they may allow some HTTP requests.
         """
-        verdict = self.decide(source, None, datacenter)
+        verdict = self.decide(source, None)
         return not verdict.allowed and verdict is not _NOT_HTTP
 
     def _for_strangers(self) -> tuple[_Ruling, ...]:

@@ -169,7 +169,3 @@ class Randomness(Protocol):
     def random(self) -> float:
         """Return a number in [0, 1)."""
         ...
-
-    def randrange(self, stop: int, /) -> int:
-        """Return a whole number in [0, stop)."""
-        ...

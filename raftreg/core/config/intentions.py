@@ -239,15 +239,13 @@ def _built(
             )
 
 
-def is_allowed(intention: Intention | None, *, default: bool = True) -> bool:
+def is_allowed(intention: Intention | None) -> bool:
     """Return True if a connection may be opened, regardless of its requests.
 
     If permissions decide for each request, the result is False, as in Consul: names alone do not
     tell.
     """
-    if intention is None:
-        return default
-    return intention.action == "allow"
+    return intention is None or intention.action == "allow"
 
 
 def rank(intention: Intention) -> tuple[int, bool, bool]:

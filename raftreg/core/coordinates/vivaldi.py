@@ -84,12 +84,10 @@ class Position:
 
     Attributes:
         coordinate: The present coordinate.
-        updates: Number of measurements used.
     """
 
     def __init__(self, rng: UniformSource, start: Coordinate | None = None) -> None:
         self.coordinate = start or origin()
-        self.updates = 0
         self._rng = rng
         self._offsets: deque[float] = deque([0.0] * ADJUSTMENT_WINDOW, ADJUSTMENT_WINDOW)
         self._samples: OrderedDict[str, deque[float]] = OrderedDict()
@@ -113,7 +111,6 @@ class Position:
         adjustment = sum(self._offsets) / (2 * ADJUSTMENT_WINDOW)
         moved = self._with_gravity(replace(moved, adjustment=adjustment))
         self.coordinate = moved if is_valid(moved) else origin()
-        self.updates += 1
         return True
 
     def _filtered_s(self, peer: str, rtt_s: float) -> float:

@@ -3,7 +3,6 @@
 from dataclasses import dataclass, field
 
 from raftreg.core.access.records import AclSettings, AclToken
-from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.model import SERVER_SERVICE, ConfigEntry
 
@@ -17,14 +16,12 @@ class Source:
         servers: Names of the servers.
         access: Settings of access control.
         tokens: The tokens.
-        mesh_ca: The CA of its mesh.
     """
 
     entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)
     servers: set[str] = field(default_factory=set)
     access: AclSettings = field(default_factory=AclSettings)
     tokens: list[AclToken] = field(default_factory=list)
-    mesh_ca: Authority = field(default_factory=Authority)
 
     def note(self, table: Table, rows: Rows) -> None:
         """Keep the needed rows of a frame."""
@@ -36,5 +33,3 @@ class Source:
             self.access = rows[-1]
         elif table is Table.ACL_TOKENS:
             self.tokens += rows
-        elif table is Table.CONNECT and rows:
-            self.mesh_ca = rows[-1]

@@ -40,12 +40,11 @@ _WITH_STATUS: Final = ("api-gateway", "http-route", "tcp-route")
 _TLS_NAMES: Final = {"minversion": "TLSMinVersion", "maxversion": "TLSMaxVersion"}
 
 
-def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigEntry:
+def config_entry(obj: object, *, is_new: bool = True) -> ConfigEntry:
     """Read an entry.
 
     Args:
         obj: The decoded body.
-        kind: The required kind; "" accepts any kind that the body names.
         is_new: Refuse an entry that would allow more than it names.
 
     Raises:
@@ -55,11 +54,11 @@ def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigE
     if not isinstance(obj, dict):
         raise InvalidRequest("Request decode failed: the body must be a JSON object")
     named = {fold(key): value for key, value in obj.items()}
-    found = kind or _kind(named.get("kind"))
+    found = _kind(named.get("kind"))
     name = str(named.get("name") or ONLY_NAMES.get(found, ""))
     if not name:
         raise InvalidRequest(f"Request decode failed: {found}: Name is required")
-    obj = _as_stored(found, obj) | ({} if "kind" in named else {"Kind": found})
+    obj = _as_stored(found, obj)
     try:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
             body: dict[str, Any] = convert(KINDS[found], obj, Rules.WEAK)

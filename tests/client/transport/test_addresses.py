@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from raftreg.client import RegistryClient
-from raftreg.client.http import default_tls
+from raftreg.client.tls import TlsOptions
 from raftreg.errors import ConfigurationError, Unreachable
 from raftreg.listening import AppRunner
 from tests.client.rigs import Server, running, says
@@ -56,5 +56,6 @@ def test_a_unix_socket_has_a_path(address: str) -> None:
 
 def test_a_private_authority_needs_no_key_usage() -> None:
     """Python 3.13 asks for that extension by default, and plain authorities don't have it."""
-    assert not default_tls().verify_flags & ssl.VERIFY_X509_STRICT
-    assert default_tls().verify_mode is ssl.CERT_REQUIRED
+    context = TlsOptions().context()
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
+    assert context.verify_mode is ssl.CERT_REQUIRED
