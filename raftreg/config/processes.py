@@ -56,7 +56,7 @@ class ExternalCheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         enabled: Run these checks. Every client that can write to the catalog then decides which
             addresses the servers connect to. See
-            docs/guides/services.md#checks-run-by-servers.
+            docs/reference/registry.md#checks-run-by-servers.
         checks_max: Limit for the checks that this server runs.
         in_flight_max: Limit for concurrent probes.
         probes_per_s_max: Limit for probes started in a second.
@@ -390,7 +390,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         authority_dir: Directory with `ca.pem`, `ca-key.pem`, `raft-ca.pem` and `raft-ca-key.pem`,
             the same on all servers. From these CAs the server issues and renews its own
             certificates: for HTTPS unless `tls.cert_file` is set, and for Raft unless
-            `encrypt_key_file` or `cert_file` is set. See docs/operations/joining.md#certificates.
+            `encrypt_key_file` or `cert_file` is set. See docs/reference/joined-hosts.md#certificates.
             After `raftreg tls ca rotate`, the CAs in `data_dir` take their place.
         restore: The server restores it before it opens a port. See docs/operations/recovery.md.
         feature_level_max: Highest feature level to which the cluster may rise, so that a downgrade
