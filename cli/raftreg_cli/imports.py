@@ -22,6 +22,8 @@ _FOR_AIOHTTP: Final = {
 LONG_RUNNING: Final = (
     *("bridge run", "containers", "kubernetes run", "lock", "login", "run", "template", "watch"),
 )
+#: Processes whose memory counts more than some milliseconds of their start.
+_ON_EVERY_HOST: Final = frozenset({"agent", "envoy", "proxy", "run", "server"})
 #: Small modules that `finish` imports, by the module whose users would import them on first use.
 _ON_FIRST_USE: Final = {
     "asyncio": ("concurrent.futures.thread", "encodings.idna", "encodings.punycode"),
@@ -51,9 +53,13 @@ _SPARE: Final = {
 }
 
 
-def begin() -> None:
-    """Prepare the process for its imports; call it first."""
+def begin(command: str) -> None:
+    """Prepare the process for the imports of a command, such as "agent"; call it first."""
     gc.set_threshold(*_GC_THRESHOLDS)
+    if command in _ON_EVERY_HOST:
+        from raftreg_cli.processes import function_annotations  # noqa: PLC0415  # not for commands
+
+        function_annotations.drop()
 
 
 def finish() -> None:

@@ -257,7 +257,7 @@ def cli(ctx: click.Context, debug: bool) -> None:
 
 def main() -> None:
     """Run the console script. Tracebacks are shown only with --debug."""
-    imports.begin()
+    imports.begin("".join(sys.argv[1:2]))
     _open_missing_streams()
     try:
         _run(sys.argv[1:])

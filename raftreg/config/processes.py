@@ -390,8 +390,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         authority_dir: Directory with `ca.pem`, `ca-key.pem`, `raft-ca.pem` and `raft-ca-key.pem`,
             the same on all servers. From these CAs the server issues and renews its own
             certificates: for HTTPS unless `tls.cert_file` is set, and for Raft unless
-            `encrypt_key_file` or `cert_file` is set. See docs/reference/joined-hosts.md#certificates.
-            After `raftreg tls ca rotate`, the CAs in `data_dir` take their place.
+            `encrypt_key_file` or `cert_file` is set. After `raftreg tls ca rotate`, the CAs in
+            `data_dir` take their place. See docs/reference/joined-hosts.md#certificates.
         restore: The server restores it before it opens a port. See docs/operations/recovery.md.
         feature_level_max: Highest feature level to which the cluster may rise, so that a downgrade
             stays possible. One server with this setting holds the whole cluster. It never lowers

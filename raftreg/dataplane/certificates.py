@@ -11,7 +11,6 @@ import ssl
 from base64 import b64decode
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
-from datetime import datetime
 from random import Random
 from typing import Any, Final
 
@@ -31,7 +30,7 @@ from raftreg.mesh.intention import source_of
 from raftreg.mesh.proxy_config import PeerBody
 from raftreg.mesh.route import Target
 from raftreg.runtime.clock import Clock, SystemClock
-from raftreg.schema.certificate_json import LeafJson, RootsJson
+from raftreg.schema.certificate_json import LeafJson, RootsJson, validity_s
 
 ROOTS_PATH: Final = "/v1/agent/connect/ca/roots"
 LEAF_PATH: Final = "/v1/agent/connect/ca/leaf/"
@@ -280,7 +279,7 @@ class ServiceCertificates:
         is used in any case.
         """
         try:
-            starts_s, ends_s = _unix_s(leaf["ValidAfter"]), _unix_s(leaf["ValidBefore"])
+            starts_s, ends_s = validity_s(leaf)
         except ValueError:
             self._validity = None
             return
@@ -384,8 +383,3 @@ def _of_roots(roots: RootsJson) -> set[bytes]:
 
 def _in_der(pem: str) -> set[bytes]:
     return {b64decode(each) for each in _CERTIFICATE.findall(pem)}
-
-
-def _unix_s(text: str) -> float:
-    """Convert a time in RFC 3339 format to seconds since the Unix epoch."""
-    return datetime.fromisoformat(text).timestamp()

@@ -1,5 +1,6 @@
 """JSON objects of certificates and authorization, for servers and agents."""
 
+from datetime import datetime
 from typing import NotRequired, TypedDict
 
 
@@ -48,6 +49,12 @@ class LeafJson(TypedDict):
     ClockAheadS: NotRequired[float]
     CreateIndex: int
     ModifyIndex: int
+
+
+def validity_s(leaf: LeafJson) -> tuple[float, float]:
+    """Return start and end of a leaf, in seconds since the Unix epoch. Raises `ValueError`."""
+    start, end = map(datetime.fromisoformat, (leaf["ValidAfter"], leaf["ValidBefore"]))
+    return start.timestamp(), end.timestamp()
 
 
 class AuthorizeJson(TypedDict):

@@ -80,3 +80,34 @@ def test_libraries_that_are_not_used_are_not_loaded(program: str, unused: tuple[
 def _python(program: str) -> str:
     command = [sys.executable, "-v", "-c", program]
     return subprocess.run(command, capture_output=True, text=True, check=True).stderr
+
+
+def test_an_agent_makes_keys_without_keeping_their_library() -> None:
+    program = """
+import sys
+from raftreg.core.mesh.spiffe import ServiceIdentity
+from raftreg_agent.mesh.leaf_keys import new_key
+web = ServiceIdentity("a.consul", "dc1", "web")
+(key, request), (other, _) = new_key(web), new_key(web)
+assert "cryptography" not in sys.modules and key != other
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+request = x509.load_pem_x509_csr(request.encode())
+assert request.public_key() == load_pem_private_key(key.encode(), None).public_key()
+print(request.extensions[0].value[0].value == web.uri)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "True\n"
+
+
+@pytest.mark.parametrize(("command", "keeps"), [("agent", False), ("kv", True)])
+def test_an_agent_keeps_the_annotations_of_classes_only(command: str, keeps: bool) -> None:
+    program = f"""
+import click
+from raftreg_cli import imports
+imports.begin({command!r})
+from raftreg_agent.mesh.certificates import Leaf, MeshCertificates, setup
+assert Leaf.__annotations__["root"] is str
+for each in click.echo, setup, MeshCertificates.run, MeshCertificates._lock.__wrapped__:
+    assert (each.__annotate__ is not None) is {keeps}, each
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

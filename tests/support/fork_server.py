@@ -87,7 +87,7 @@ def _prepare(start: Start, test_process: int) -> None:
 
 
 if __name__ == "__main__":
-    imports.begin()
+    imports.begin("agent")
     imports.load_server_libraries()
     for module in _MODULES:
         importlib.import_module(module)

@@ -30,10 +30,10 @@ from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.runtime.clock import Clock
-from raftreg.schema.certificate_json import LeafJson, RootsJson
+from raftreg.schema.certificate_json import LeafJson, RootsJson, validity_s
 from raftreg.wording import listed
 from raftreg_agent.cluster.uplink import Uplink
-from raftreg_agent.mesh.leaf_keys import new_key, validity_s
+from raftreg_agent.mesh.leaf_keys import new_key
 from raftreg_agent.parts import Context, Parts
 
 ROOTS_PATH = "/v1/connect/ca/roots"
@@ -128,6 +128,7 @@ class MeshCertificates:
         self._signing: dict[str, tuple[asyncio.Lock, int]] = {}
         self._failures = Failures[str](clock.monotonic)
         self._fetching = asyncio.Lock()
+        self._making_key = asyncio.Lock()  # each key may take a process
         self._roots_changed: list[Callable[[], None]] = []
 
     def on_roots(self, callback: Callable[[], None]) -> None:
@@ -287,7 +288,8 @@ class MeshCertificates:
             RaftregError: No server signed it, or cryptography can't be loaded.
         """
         identity = ServiceIdentity(roots.json["TrustDomain"], self._datacenter, service)
-        key, csr = await asyncio.to_thread(new_key, identity)
+        async with self._making_key:
+            key, csr = await asyncio.to_thread(new_key, identity)
         response = await self._client.request(
             "PUT",
             SIGN_PATH,
@@ -296,7 +298,7 @@ class MeshCertificates:
             deadline_s=DEADLINE_S,
         )
         signed: LeafJson = response.json(LeafJson)
-        starts_s, ends_s = validity_s(signed["CertPEM"])
+        starts_s, ends_s = validity_s(signed)
         index, retry_s = signed["ModifyIndex"], RETRY_S
         if previous is not None:
             index = max(index, previous.json["ModifyIndex"] + 1)

@@ -1,43 +1,46 @@
 """Keys and certificate requests for leaves.
 
-The first key loads cryptography, which takes 9 MiB. A host without sidecars never needs it.
+A service needs a key every two days, but cryptography would take 11 MiB for good. So a short-lived
+copy of the agent loads it, which takes about 0.1 s for each key (ADR 54).
 """
 
 # ruff: noqa: PLC0415
+import sys
+from functools import partial
+
+import msgspec
+
 from raftreg.core.mesh.spiffe import ServiceIdentity
+from raftreg.runtime.forked import run_forked
 from raftreg.runtime.late_imports import late_import
 
 
 def new_key(identity: ServiceIdentity) -> tuple[str, str]:
     """Return a new private key and its certificate request (PKCS 10), both in PEM format.
 
-    The first call is too slow for the event loop. Raises `NotLoaded`.
+    The call is too slow for the event loop. Raises `NotLoaded`.
     """
-    with late_import("cryptography"):  # it imports more of itself during the calls
-        from cryptography import x509
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.hazmat.primitives.hashes import SHA256
-        from cryptography.hazmat.primitives.serialization import (
-            Encoding,
-            NoEncryption,
-            PrivateFormat,
-        )
-
-        key = ec.generate_private_key(ec.SECP256R1())
-        name = x509.UniformResourceIdentifier(identity.uri)
-        request = (
-            x509.CertificateSigningRequestBuilder()
-            .subject_name(x509.Name([]))
-            .add_extension(x509.SubjectAlternativeName([name]), critical=True)
-            .sign(key, SHA256())
-        )
-        pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
-        return pem.decode(), request.public_bytes(Encoding.PEM).decode()
+    make = partial(_key_and_request, identity.uri)
+    with late_import("cryptography"):
+        # Once the library is loaded, a copy saves nothing, and another thread may hold its locks.
+        made = make() if "cryptography" in sys.modules else run_forked(make)
+    return msgspec.json.decode(made, type=tuple[str, str])
 
 
-def validity_s(chain: str) -> tuple[float, float]:
-    """Return start and end of the certificate for a `new_key`, in seconds since the Unix epoch."""
+def _key_and_request(uri: str) -> str:
+    """Return the two as a JSON array."""
     from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-    leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-    return leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+    key = ec.generate_private_key(ec.SECP256R1())
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+    request = (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(x509.Name([]))
+        .add_extension(names, critical=True)
+        .sign(key, SHA256())
+    )
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    return msgspec.json.encode([pem.decode(), request.public_bytes(Encoding.PEM).decode()]).decode()
