@@ -13,7 +13,7 @@ Files are TOML, HCL or JSON. Servers and agents also understand the settings of 
 from collections.abc import Callable, Mapping
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any, Final, get_type_hints
 
 import msgspec
 
@@ -26,6 +26,9 @@ from raftreg.config.processes import OLDEST_LEVEL, AgentSettings, ProcessSetting
 from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
 from raftreg.errors import ConfigurationError
+
+#: Separates the reasons for which a start is refused.
+ALSO: Final = "\nAlso, "
 
 
 def load[S: msgspec.Struct](
@@ -75,7 +78,7 @@ def load[S: msgspec.Struct](
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)
     lost = consul_unused.refusal(source.unused, settings)
     if starts and (refusals := list(filter(None, (lost, exposure.refusal(settings))))):
-        raise ConfigurationError("\nAlso, ".join(refusals))
+        raise ConfigurationError(ALSO.join(refusals))
     if lost:
         warn(lost)
     is_wildcard = "0.0.0.0" in settings.http_hosts + settings.https_hosts

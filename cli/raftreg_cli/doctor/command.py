@@ -54,9 +54,10 @@ async def doctor(call: Call, config_file: Path | None, service: str | None) -> i
     sudo raftreg doctor --config /etc/raftreg/server.toml  # its files, too
     raftreg doctor --services                              # what would not survive a failure
 
-    With --config the process need not run, and address and certificates come from that file.
-    Without a token that may read everything, the output says which checks were skipped. Exit code 1
-    if there is a problem or nothing could be checked; warnings leave it at 0.
+    With --config the process need not run, and address and certificates come from that file. The
+    variables in server.env or agent.env beside it count, too. Without a token that may read
+    everything, the output says which checks were skipped. Exit code 1 if there is a problem or
+    nothing could be checked; warnings leave it at 0.
     """  # noqa: D301  # click reads the \b
     if service is not None:
         return await _check_services(call, service)

@@ -163,6 +163,7 @@ class SettingsFile(msgspec.Struct, frozen=True, kw_only=True):
         path: Path of the file; "" if they come from the environment only.
         settings: The settings; None if the process could not start with them.
         error: The reason in that case.
+        refusals: Protections that valid settings lack for a start, with the remedy as last line.
         warnings: Settings without effect.
         definitions_error: Why the process could not start with its definition files; or "".
     """
@@ -170,6 +171,7 @@ class SettingsFile(msgspec.Struct, frozen=True, kw_only=True):
     path: str
     settings: ServerSettings | AgentSettings | None
     error: str = ""
+    refusals: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     definitions_error: str = ""
 

@@ -3,8 +3,10 @@
 import contextlib
 import itertools
 import os
+import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +19,8 @@ from cryptography import x509
 from raftreg import config
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AclTokens
-from raftreg.config.text_files import plain_pem
+from raftreg.config.loader import ALSO
+from raftreg.config.text_files import plain_pem, read_text
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERVER_SERVICE
 from raftreg_agent.registration import definitions
@@ -35,6 +38,8 @@ from raftreg_cli.doctor.facts import (
 DATA_FILES_MAX: Final = 10_000
 _LOOKUP_S: Final = 2.0
 _CERTIFICATE_BYTES_MAX: Final = 1 << 20
+_VARIABLES_BYTES_MAX: Final = 1 << 20
+_VARIABLE: Final = re.compile(r"""^[ \t]*(RAFTREG_\w+)=(["']?)(.*?)\2[ \t\r]*$""", re.MULTILINE)
 
 
 def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
@@ -42,24 +47,38 @@ def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
 
     Args:
         path: Settings file; None if there are only environment variables.
-        env: The environment.
+        env: The environment. The variables that the unit sets for `path` win over it.
     """
     warnings: list[str] = []
     settings, error = None, ""
     try:
+        env = {**env, **_unit_variables(path)}
         kind = config.process_kind(env=env, file=path)
-        settings = config.load(
-            kind, flags={}, env=env, file=path, warn=warnings.append, starts=False
-        )
+        load = partial(config.load, kind, flags={}, env=env, file=path)
+        settings = load(warn=warnings.append, starts=False)
+        load()
     except ConfigurationError as problem:
         error = problem.message
     return SettingsFile(
         path=str(path or ""),
         settings=settings,
-        error=error,
-        warnings=tuple(warnings),
+        error="" if settings else error,
+        refusals=tuple(error.split(ALSO)) if settings and error else (),
+        warnings=tuple(each for each in warnings if each not in error),
         definitions_error=_definitions_error(settings) if settings else "",
     )
+
+
+def _unit_variables(path: Path | None) -> dict[str, str]:
+    """Return the settings in `server.env` beside `server.toml`, or the like for an agent.
+
+    The shipped units read that file. The result is empty if this user can't read it.
+    """
+    if path is None or path.name not in {"server.toml", "agent.toml"}:
+        return {}
+    file = path.with_suffix(".env")
+    text = read_text(file, _VARIABLES_BYTES_MAX) if os.access(file, os.R_OK) else ""
+    return {name: value for name, _, value in _VARIABLE.findall(text)}
 
 
 def _definitions_error(settings: ServerSettings | AgentSettings) -> str:

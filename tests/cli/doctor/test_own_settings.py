@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from raftreg_cli.main import cli
@@ -34,3 +35,41 @@ def test_definition_files_are_checked_before_a_start(tmp_path):
     ran = CliRunner().invoke(cli, ["doctor", "--json", "--config", str(config)])
     assert ran.exit_code == 1
     assert "web.json: services[1]: the check 'c' is also in" in json.dumps(json.loads(ran.stdout))
+
+
+def _findings_of_settings(config):
+    ran = CliRunner().invoke(cli, ["doctor", "--json", "--config", str(config)])
+    found = json.loads(ran.stdout)
+    return [
+        (each["severity"], each["what"])
+        for each in found["findings"]
+        if each["check"] == "settings"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("setting", "fact", "variable"),
+    [
+        ('client = "0.0.0.0"', "has no access control", "RAFTREG_ACL_OPEN=true"),
+        (
+            "verify_outgoing = true",
+            "would have no effect",
+            'RAFTREG_IGNORED_SETTINGS="verify_outgoing"',
+        ),
+    ],
+)
+def test_a_refused_start_is_a_problem_until_the_file_of_the_unit_accepts_it(
+    tmp_path, setting, fact, variable
+):
+    """The former version has started with these settings."""
+    config = tmp_path / "agent.toml"
+    config.write_text(
+        f'data_dir = "{tmp_path}/data"\nhttp_port = {free_port()}\n'
+        f'join = ["127.0.0.1:1"]\n{setting}'
+    )
+    (tmp_path / "agent.env").write_text(f"# {variable}\n")
+    ((severity, what),) = _findings_of_settings(config)
+    assert severity == "problem"
+    assert fact in what
+    (tmp_path / "agent.env").write_text(f"# for the upgrade\n\n{variable}\n")
+    assert "problem" not in dict(_findings_of_settings(config))

@@ -13,6 +13,7 @@ from raftreg.config.descriptors import MORE_FILES
 from raftreg.config.processes import DEV_DIRECTORY_SUFFIX
 from raftreg.problems import DISK_FREE_MIN, Problem
 from raftreg.problems.thresholds import is_near
+from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, finding
 from raftreg_cli.doctor.facts import (
     Answer,
@@ -85,6 +86,14 @@ def _settings(facts: Facts) -> Iterator[Problem]:
             why="The process will not start again with them.",
             remedy=f"Correct {found.path or 'the environment variables'}; "
             "docs/reference/settings.md lists all settings.",
+        )
+    for refusal in found.refusals:
+        fact, _, remedy = refusal.rpartition("\n")
+        yield finding(
+            fact=f"The settings lack a protection: {' '.join(fact.split()).rstrip('.')}.",
+            why="This version does not start with them, unless flags of the process add it.",
+            remedy=f"{remedy}.",
+            warning=isinstance(facts.process, Process) and facts.process.version == build(),
         )
     if found.definitions_error:
         yield finding(
