@@ -1,6 +1,7 @@
-"""A cluster of version 0.2 with TLS and access control, set up as the pages of that release say.
+"""Clusters of an earlier release, set up by hand as the pages of that release say.
 
-The pages are deploy/README.md, docs/operations/tls.md and docs/operations/access-control.md.
+`set_up` is for 0.2, by deploy/README.md and the pages on TLS and access control. `set_up_open`
+follows only "By hand" in deploy/README.md of 0.5.
 The release is unpacked in /srv/shared/release, so units and samples are its own.
 """
 
@@ -8,6 +9,7 @@ import asyncio
 import shutil
 
 from tests.hosts.cluster import Cluster, secret_in
+from tests.hosts.load import unit
 from tests.hosts.rig import Host
 from tests.hosts.software import PYTHON
 
@@ -30,6 +32,8 @@ _FILES = """
     install -d -m 0750 -g raftreg /etc/raftreg /etc/raftreg/services
     install -m 0644 systemd/*.service /etc/systemd/system/
     install -m 0640 -g raftreg config/{role}.toml /etc/raftreg/
+"""
+_CERTIFICATES = """
     cd /srv/shared/secrets
     install -m 0640 -g raftreg consul-agent-ca.pem {files} /etc/raftreg/
     install -o reader -m 0600 consul-agent-ca* dc1-cli-* ~reader
@@ -62,6 +66,19 @@ async def set_up(cluster: Cluster) -> None:
     await first.run("raftreg acl enforce")
 
 
+async def set_up_open(cluster: Cluster) -> None:
+    """Set a cluster up without TLS and access control, and even without the key for Raft."""
+
+    async def start(host: Host) -> None:
+        role = unit(host).removeprefix("raftreg-")
+        await host.run(f"sudo bash -ec '{_FILES.format(role=role)}'")
+        await host.run(f"sudo sed -i /^encrypt_key_file/d /etc/raftreg/{role}.toml")
+        await host.run(f"sudo systemctl enable --now {unit(host)}")
+
+    await asyncio.gather(*map(start, cluster.servers))
+    await asyncio.gather(*map(start, cluster.agents))
+
+
 async def _server(host: Host, number: int) -> None:
     name = f"dc1-server-consul-{number}"
     await _install(host, "server", f"encrypt.key {name}*")
@@ -87,7 +104,7 @@ async def _agent(host: Host, server: Host) -> None:
 
 
 async def _install(host: Host, role: str, files: str) -> None:
-    await host.run(f"sudo bash -ec '{_FILES.format(role=role, files=files)}'")
+    await host.run(f"sudo bash -ec '{_FILES.format(role=role)}{_CERTIFICATES.format(files=files)}'")
     _export(host, _VARIABLES)
 
 

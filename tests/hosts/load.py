@@ -47,7 +47,7 @@ class Load:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._token = ""
+        self._token = "none"
         self._instances: list[str] = []
         self._clients: list[Host] = []
         self._holders: dict[Host, asyncio.subprocess.Process] = {}
@@ -60,12 +60,14 @@ class Load:
         Args:
             hosts: The hosts.
             silent: Further hosts that only serve and hold a lock.
-            raftreg: The command that has a management token on `server-1`.
+            raftreg: The command that has a management token on `server-1`; "" without access
+                control.
         """
         server = self._cluster["server-1"]
-        await server.run(f"{raftreg} acl policy create load --rules '{_RULES}'")
-        created = await server.run(f"{raftreg} acl token create --policy load --json")
-        self._token = secret_in(created)
+        if raftreg:
+            await server.run(f"{raftreg} acl policy create load --rules '{_RULES}'")
+            created = await server.run(f"{raftreg} acl token create --policy load --json")
+            self._token = secret_in(created)
         self._instances = sorted(host.name for host in (*hosts, *silent))
         await asyncio.gather(*map(self._serve, (*hosts, *silent)))
         await asyncio.gather(*map(self._hold, (*hosts, *silent)))
