@@ -1,7 +1,7 @@
 """The instances of a container, from its ports and its `SERVICE_*` labels and variables. Pure.
 
-Names and defaults are Registrator's (docs/guides/containers.md). A variable may hold a password, so
-mistakes name a label or variable and never repeat its value.
+Names and defaults are Registrator's (docs/reference/registrars.md#labels). A variable may hold a
+password, so mistakes name a label or variable and never repeat its value.
 """
 
 import re
