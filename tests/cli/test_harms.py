@@ -37,6 +37,7 @@ _REPORTS = "cli.test_write_reports"
 _KEYS = "cli.kv.test_harms"
 #: For each command with harms, the test of its refusal without a terminal.
 REFUSALS = {
+    "acl bootstrap": "cli.access.test_commands.test_a_revocation_needs_yes",
     "acl enforce": "cli.access.test_denials.test_suggested_rules_end_the_denials_of_a_token",
     "config delete": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
     "config restore": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",

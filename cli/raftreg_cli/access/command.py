@@ -13,7 +13,7 @@ from raftreg.errors import ConfigurationError, Forbidden
 from raftreg.wording import counted
 from raftreg_cli.access.rows import Row, token_text
 from raftreg_cli.call import Call, with_client, with_output
-from raftreg_cli.harms import harmless
+from raftreg_cli.harms import confirm, harmless, harms
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, show
 
@@ -35,8 +35,12 @@ def acl() -> None:
 
 
 @acl.command("bootstrap")
-@click.option("--revoke", is_flag=True, help="Revoke all other management tokens.")
-@harmless
+@click.option(
+    "--revoke",
+    is_flag=True,
+    help="Delete all other management tokens, also those of servers and administrators.",
+)
+@harms("deletes the tokens of servers and administrators")
 @with_client
 async def bootstrap(call: Call, revoke: bool) -> None:
     """Create the first management token, which has all permissions.
@@ -44,6 +48,12 @@ async def bootstrap(call: Call, revoke: bool) -> None:
     Write its SecretID down: only a hash of it is stored. This works once. After the loss of all
     management tokens, `raftreg acl reset` allows another bootstrap.
     """
+    if revoke:  # before the bootstrap, which uses up the reset; so no token can be listed yet
+        confirm(
+            "All other management tokens will be deleted. In a cluster from `raftreg init`, all "
+            "servers lose their tokens and grants, and all administrators their access. See "
+            "docs/operations/access-control.md#when-the-management-token-is-lost."
+        )
     try:
         made = await call.client.acl.bootstrap()
     except Forbidden as error:
@@ -132,8 +142,4 @@ def reset(data_dir: Path, output: Output) -> None:
     except OSError as problem:
         raise ConfigurationError(f"can't write {file}: {problem.strerror}") from None
     data: dict[str, Any] = {"File": str(file)}
-    text = (
-        "Run `raftreg acl bootstrap` on this host now; with --revoke it deletes the lost "
-        "management tokens."
-    )
-    show(output, data, text)
+    show(output, data, "Run `raftreg acl bootstrap` on this host now.")

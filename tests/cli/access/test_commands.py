@@ -124,7 +124,7 @@ async def test_a_reset_permits_one_more_bootstrap(shell):
     kept = await shell.row("acl", "token", "create", "--service-identity", "web")
     shell.env["CONSUL_HTTP_TOKEN"] = ""
     assert (await shell.run("acl", "reset")).code == 0
-    made = await shell.row("acl", "bootstrap", "--revoke")
+    made = await shell.row("acl", "bootstrap", "--revoke", "--yes")
     assert made["Revoked"] == 3
     shell.env["CONSUL_HTTP_TOKEN"] = made["SecretID"]
     anonymous = await shell.row("acl", "token", "read", ANONYMOUS_ID)
@@ -134,6 +134,16 @@ async def test_a_reset_permits_one_more_bootstrap(shell):
     assert {made["AccessorID"], kept["AccessorID"]} <= left
     assert len(left) == 3
     assert (await shell.run("acl", "bootstrap")).code == 3
+
+
+async def test_a_revocation_needs_yes(shell):
+    """The refusal deletes no token, and does not use up the reset."""
+    before = await shell.row("acl", "token", "list")
+    assert (await shell.run("acl", "reset")).code == 0
+    ran = await shell.run("acl", "bootstrap", "--revoke")
+    assert (ran.code, ran.out, "servers" in ran.err) == (9, "", True)
+    assert await shell.row("acl", "token", "list") == before
+    assert (await shell.run("acl", "bootstrap")).code == 0
 
 
 def test_a_reset_follows_no_link(tmp_path):
@@ -154,7 +164,7 @@ async def test_a_failed_revocation_does_not_lose_the_new_token(shell, monkeypatc
 
     monkeypatch.setattr("raftreg_cli.access.command._revoke_others", fail)
     assert (await shell.run("acl", "reset")).code == 0
-    ran = await shell.run("acl", "bootstrap", "--revoke", "--json")
+    ran = await shell.run("acl", "bootstrap", "--revoke", "--yes", "--json")
     assert (ran.code, "No cluster leader" in ran.err) == (NoLeader.exit_code, True)
     shell.env["CONSUL_HTTP_TOKEN"] = json.loads(ran.out)["SecretID"]
     assert (await shell.run("acl", "token", "list")).code == 0
