@@ -108,7 +108,7 @@ test-tools: ## install the programs that some tests run, on Debian or Ubuntu (di
 test-lowest: $(VENV)/.dev ## the wheel on an old host: RHEL 8's SQLite, FIPS mode, the lowest dependencies
 	@tests/old_host/run.sh $(ARGS)
 
-test-wheels: $(VENV)/.dev ## the pinned dependencies have wheels for each system that the README names
+test-wheels: $(VENV)/.dev ## the pinned dependencies have wheels for each system that deploy/README.md names
 	@set -e; for system in $(SYSTEMS); do \
 	  echo "==> wheels for $$system"; \
 	  MACOSX_DEPLOYMENT_TARGET=15.0 $(BIN)/uv pip install -q --dry-run -p $(BIN)/python --target $(VENV)/empty \

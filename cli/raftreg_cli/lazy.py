@@ -103,6 +103,12 @@ class CreatingGroup(LazyGroup):
         return make(info_name, args, parent, **extra)
 
 
+class ListingGroup(CreatingGroup):
+    """Group that runs its command `list`, unless a word names a command."""
+
+    default = "list"
+
+
 def _with_program_apart(command: click.Command, words: list[str]) -> list[str]:
     """Put `--` before the program that a command runs, so that the program keeps its options.
 

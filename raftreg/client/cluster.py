@@ -190,7 +190,7 @@ class SnapshotAPI:
         replace_tokens: bool = False,
         replace_entries: bool = False,
         take_mesh_ca: bool = False,
-        without_undo: bool = False,
+        no_undo: bool = False,
         deadline_s: float = 600.0,
     ) -> RestoreReport | None:
         """Replace all data with the content of a snapshot. The client does not retry.
@@ -202,7 +202,7 @@ class SnapshotAPI:
             replace_tokens: Take those of the snapshot, also tokens that were deleted.
             replace_entries: Take its configuration entries, even if they end a denial or TLS.
             take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
-            without_undo: Go on even if the server can't save the present state.
+            no_undo: Go on even if the server can't save the present state.
             deadline_s: Time limit in seconds.
 
         Returns:
@@ -216,7 +216,7 @@ class SnapshotAPI:
                 "replace-tokens": flag(replace_tokens),
                 "replace-entries": flag(replace_entries),
                 "take-mesh-ca": flag(take_mesh_ca),
-                "without-undo": flag(without_undo),
+                "no-undo": flag(no_undo),
                 "report": flag(True),
             },
             data=data,

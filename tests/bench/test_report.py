@@ -76,7 +76,7 @@ def test_report_can_be_read_from_its_file() -> None:
     assert msgspec.json.decode(msgspec.json.encode(report), type=Report) == report
 
 
-DOCS = Path(__file__).parents[2] / "docs/internals"
+ROOT = Path(__file__).parents[2]
 
 
 def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
@@ -91,7 +91,7 @@ def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
 
 
 def test_the_summary_names_rows_of_the_full_table() -> None:
-    full = (DOCS / "performance-results.md").read_text()
+    full = (ROOT / "bench/results.md").read_text()
     assert [name for name in BESIDE_CONSUL.values() if f"\n| {name} |" not in full] == []
 
 
@@ -102,8 +102,8 @@ def test_results_of_several_runs_get_into_the_documents(tmp_path: Path) -> None:
     for at, rows in enumerate([(_row(name=name), _row()), (_row(name=name, samples=[777.0]),)]):
         (tmp_path / f"{at}.json").write_bytes(msgspec.json.encode(_report(*rows)))
         arguments += ["--from", str(tmp_path / f"{at}.json")]
-    full = shutil.copy(DOCS / "performance-results.md", tmp_path)
-    short = shutil.copy(DOCS / "performance.md", tmp_path)
+    full = shutil.copy(ROOT / "bench/results.md", tmp_path)
+    short = shutil.copy(ROOT / "docs/internals/performance.md", tmp_path)
     done = CliRunner().invoke(main, [*arguments, "--into", full, "--summary-into", short])
     assert done.exit_code == 0, done.output
     assert f"| {name} | 777 |" in Path(full).read_text()

@@ -259,7 +259,7 @@ LEFT_OUT = {
         "bridge status, bridge switch, bridge wait"
     ),
     "changes the files or users of its host": (
-        "context use, grant create, grant list, grant revoke, init, join, leave"
+        "context list, context use, grant create, grant list, grant revoke, init, join, leave"
     ),
     "needs a stopped server": "acl reset, operator recover",
     "waits for other hosts": "operator raft add, tls ca rotate",

@@ -47,7 +47,7 @@ async def test_each_does_their_own_work(cluster):
     assert (await cluster.attempt("ops", "raftreg invite revoke --user developr")).code == 4
     assert "ACL not found" in await server.run(read)
 
-    refused = await developer.attempt("raftreg mesh forward ledger:9192 --as web")
+    refused = await developer.attempt("raftreg mesh forward ledger:9192 --service web")
     assert (refused.code, "--owner-of web" in refused.output) == (3, True), refused.output
     await developer.run("curl -fs 127.0.0.1:9191")
     await staging.run("sudo raftreg intention create --deny payment ledger")

@@ -14,6 +14,15 @@ def test_the_index_leads_to_every_page() -> None:
         assert f"]({page.relative_to(docs)}" in index, page
 
 
+def test_the_manual_stays_short() -> None:
+    """Words are counted as by `wc -w`. A new page must replace words, or generate its own."""
+    pages = (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md"))
+    by_hand = [
+        text for page in pages if not (text := page.read_text()).startswith("<!-- Generated")
+    ]
+    assert sum(len(text.split()) for text in by_hand) <= 100_000
+
+
 def test_troubleshooting_quotes_real_messages() -> None:
     """The source has each message of a table's first column, where `…` stands for a value."""
     files = (file for top in ("raftreg", "agent", "cli") for file in (ROOT / top).rglob("*.py"))

@@ -14,6 +14,7 @@ from raftreg_cli.call import with_output
 from raftreg_cli.contexts import selection
 from raftreg_cli.contexts.remote import USER
 from raftreg_cli.harms import harmless
+from raftreg_cli.lazy import ListingGroup
 from raftreg_cli.output import Output, columns, printable, show
 from raftreg_cli.setup.layout import explained_files
 
@@ -21,16 +22,19 @@ from raftreg_cli.setup.layout import explained_files
 _VARIABLES: Final = (*ADDRESS_VARIABLES, DIRECTORY_VARIABLE, contexts.CONTEXT_VARIABLE)
 
 
-@click.group(invoke_without_command=True)
+@click.group(cls=ListingGroup)
+def context() -> None:
+    """List and select the clusters that this user has joined."""
+
+
+@context.command("list")
 @with_output
-def context(output: Output) -> None:
+def list_(output: Output) -> None:
     """List the clusters that this user can call, and mark the current one.
 
     Each `raftreg join` of a person makes a context. `dev` is 127.0.0.1:8500 without a token, and
     `host` is the cluster of a joined host. RAFTREG_CONTEXT=NAME selects a context for one shell.
     """
-    if click.get_current_context().invoked_subcommand:
-        return
     current, rows, cells = _current(), [], []
     for name, place in contexts.known().items():
         servers = contexts.Context(name, place, "").file().http_addr or contexts.LOCAL_ADDRESS

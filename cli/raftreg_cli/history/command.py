@@ -18,7 +18,7 @@ from raftreg_cli.harms import confirm, harms
 from raftreg_cli.history import reading
 from raftreg_cli.history.copies import note_copies
 from raftreg_cli.kv.names import folder_of, keep_slash_option, meant
-from raftreg_cli.lazy import CreatingGroup
+from raftreg_cli.lazy import ListingGroup
 from raftreg_cli.output import Output, columns, plain_lines, printable
 
 _limit_option = click.option(
@@ -30,11 +30,7 @@ _limit_option = click.option(
 )
 
 
-class _ListingGroup(CreatingGroup):
-    default = "list"
-
-
-@click.group(cls=_ListingGroup)
+@click.group(cls=ListingGroup)
 def history() -> None:
     """Show what changed, when and by whom; erase former values."""
 

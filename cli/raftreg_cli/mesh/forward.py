@@ -14,8 +14,7 @@ from raftreg_cli.call import Call, with_client
 @click.command()
 @click.argument("upstreams", nargs=-1, required=True, metavar="NAME:PORT...")
 @click.option(
-    "--as",
-    "service",
+    "--service",
     required=True,
     metavar="SERVICE",
     help="Service that makes the calls. The token needs service:write on it, as its owner has.",
@@ -25,7 +24,7 @@ async def forward(call: Call, upstreams: tuple[str, ...], service: str) -> None:
     """Call services through local ports, from a machine without an agent.
 
     \b
-    raftreg mesh forward api:9191 --as web
+    raftreg mesh forward api:9191 --service web
     curl http://127.0.0.1:9191/    # calls api
 
     The calls go to the instances by mutual TLS, so this machine needs a route to their sidecars.

@@ -87,7 +87,7 @@ async def save(call: Call, file: Path, read: Read) -> None:
     "Sidecars here can then act as services of that cluster.",
 )
 @click.option(
-    "--without-undo", is_flag=True, help="Go on even if the server can't save the present state."
+    "--no-undo", is_flag=True, help="Go on even if the server can't save the present state."
 )
 @harms("takes the data of another cluster")
 @with_client

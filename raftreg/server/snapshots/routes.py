@@ -55,7 +55,7 @@ _RESTORE_QUERY = (
     Param("replace-tokens", "take the snapshot's tokens, also those that were deleted", Flag),
     Param("replace-entries", "take its configuration entries, even if they protect less", Flag),
     Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
-    Param("without-undo", "go on even if the present state can't be saved", Flag),
+    Param("no-undo", "go on even if the present state can't be saved", Flag),
     Param("report", "answer with a report instead of an empty body", Flag),
 )
 
@@ -136,7 +136,7 @@ class Snapshots(Endpoints):
                 source = await in_thread(partial(source_of, state))
                 await self._context.reads.read_index()
                 last, report = await self._plan(request, source, found)
-                report = await self._save_present(report, needed="without-undo" not in query)
+                report = await self._save_present(report, needed="no-undo" not in query)
                 await self._replicate(state, last, actor_of(request))
         _log.info("snapshot_restored", **msgspec.structs.asdict(report))
         return Reply(msgspec.json.encode(report)) if "report" in query else Reply(b"", 200, TEXT)
@@ -190,7 +190,7 @@ class Snapshots(Endpoints):
             if needed and not isinstance(error, NotFound):
                 raise Conflict(
                     f"the present state can't be saved for an undo: {error}; nothing was changed. "
-                    "Mend that, or add --without-undo"
+                    "Mend that, or add --no-undo"
                 ) from None
             return replace(report, undo_error=str(error))
 

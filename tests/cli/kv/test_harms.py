@@ -212,6 +212,6 @@ async def test_yes_does_not_give_up_the_undo_of_a_restore(run, tmp_path):
     await run("snapshot save a.snap")
     (tmp_path / "undo").write_text("no directory")
     async with running(SystemClock(), seed=8, server_id="new", undo_dir=tmp_path / "undo") as api:
-        for option, code, keys in (("", 5, []), ("--without-undo", 0, KEYS)):
+        for option, code, keys in (("", 5, []), ("--no-undo", 0, KEYS)):
             ran = await run(f"snapshot restore a.snap --yes {option}", on=Shell(api.url, tmp_path))
             assert (ran.code, sorted(api.machine.state.kv.rows)) == (code, keys)

@@ -360,7 +360,7 @@ async def test_only_the_newest_states_are_kept_and_a_failure_refuses(cluster, tm
 
     (tmp_path / "broken").write_text("no directory")
     status, text = await broken.restore(backup, "keep-tokens")
-    assert (status, "--without-undo" in text, await broken.owner()) == (409, True, "broken")
-    _, report = await broken.restore(backup, "keep-tokens&without-undo")
+    assert (status, "--no-undo" in text, await broken.owner()) == (409, True, "broken")
+    _, report = await broken.restore(backup, "keep-tokens&no-undo")
     assert (report["UndoFile"], "broken" in report["UndoError"]) == ("", True)
     assert await broken.owner() == "production"
