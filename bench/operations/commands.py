@@ -179,9 +179,8 @@ NOT_TIMED = {
         "bridge status, bridge switch, bridge wait"
     ),
     "changes the files or users of its host": (
-        "context list, context use, "
-        "grant create, grant list, grant revoke, init, join, leave, tls ca update, "
-        "token rotate"
+        "context list, context use, grant create, grant list, grant revoke, init, join, leave, "
+        "tls ca update, token rotate"
     ),
     "runs once for a cluster": "acl bootstrap, kubernetes setup",
     "needs a stopped server": "acl reset, operator recover",

@@ -19,7 +19,7 @@ READING = """
     acl auth-method list, acl auth-method read, acl binding-rule list, acl binding-rule read,
     acl policy list, acl policy read, acl role list, acl role read, acl token list, acl token read,
     bridge status, bridge wait, chaos list, chaos report, completion, config diff, config history,
-    config list, config read, datacenter list, doctor, edge list, edge print caddy,
+    config list, config read, context list, datacenter list, doctor, edge list, edge print caddy,
     edge print nginx, external list, grant list, health, history list, intention check,
     intention list, intention match, invite list, kv get, kv history, kv list, kv watch, lookup,
     members, mesh breaker test, mesh breakers, mesh proxies, mesh retries, mesh sidecars, mesh top,

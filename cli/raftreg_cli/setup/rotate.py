@@ -14,7 +14,7 @@ import stat
 from pathlib import Path
 
 from raftreg.client.access.client_file import TOKENS, data_directory, user_name
-from raftreg.client.access.tokens import successor_of
+from raftreg.client.access.tokens import is_half_rotated, successor_of
 from raftreg.client.api import RegistryClient
 from raftreg.config import token_in
 from raftreg.config.acl import LOOKUP_TOKEN
@@ -48,9 +48,14 @@ async def rotate(client: RegistryClient, user: str | None, grace_s: float) -> Pa
         if is_host:
             _refuse_stored(layout, token_in(file))
         target = file.resolve()
-        pending = _pending(target)
+        resumes, pending = is_half_rotated(target), _pending(target)
         secret = token_in(pending)
-        await _send(client, accessor, secret, GRACE_S_MAX if grace_s else GRACE_S)
+        try:
+            await _send(client, accessor, secret, GRACE_S_MAX if grace_s else GRACE_S)
+        except Forbidden:
+            if not resumes:  # no cluster has this secret
+                pending.unlink()
+            raise
         lookup = config / LOOKUP_TOKEN
         if is_host and exists(lookup) and token_in(lookup) == lookup_secret(token_in(file)):
             _write_like(lookup, lookup, lookup_secret(secret))

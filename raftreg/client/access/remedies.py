@@ -48,6 +48,8 @@ def token_remedy(
     if found is None:
         if file.grant_file():
             return f"The grant of this user has ended: run {grant('SERVICE')} again."
+        if file.is_of_server:
+            return "See docs/reference/joined-hosts.md#a-server-that-has-lost-its-token."
         return "This host has lost its token: run `sudo raftreg join` with a new invitation."
     sudo = "with sudo" if file.is_of_server or is_local else "with sudo on a server"
     if file.present_token_file() == file.token_file:

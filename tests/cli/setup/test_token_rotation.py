@@ -9,7 +9,7 @@ import pytest
 
 from raftreg.client import RegistryClient
 from raftreg.client.access.defaults import Target
-from raftreg.client.access.tokens import TokenFile
+from raftreg.client.access.tokens import TokenFile, is_half_rotated, successor_of
 from raftreg.client.tls import TlsOptions
 from raftreg.core.access.host_tokens import accessors_of, grant_accessor, lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, NotFound, UnknownOutcome
@@ -158,6 +158,20 @@ async def test_a_rotation_that_would_lose_the_secret_is_refused(cluster, grants,
         with pytest.raises(ConfigurationError, match=f"sudo raftreg token rotate --user {USER}"):
             await rotate.rotate(client, None, 0)
     assert not list(file.parent.rglob("*.new"))
+
+
+async def test_a_refused_rotation_does_not_count_as_interrupted(cluster, tmp_path):
+    file = tmp_path / "person" / "token"
+    file.parent.mkdir()
+    file.write_text(new_id())
+    async with following(cluster, file) as client:
+        with pytest.raises(Forbidden):
+            await rotate.rotate(client, None, 0)
+        assert not is_half_rotated(file)
+        successor_of(file).write_text(new_id())  # may be the only copy for another cluster
+        with pytest.raises(Forbidden):
+            await rotate.rotate(client, None, 0)
+        assert is_half_rotated(file)
 
 
 async def test_another_grant_keeps_the_secret_and_its_grace_period(cluster, grants):
