@@ -33,7 +33,12 @@ async def test_a_parallel_loop_reboots_the_fleet_without_a_failed_call(cluster):
     assert (
         "api would have 0 healthy instances, and needs 1. In maintenance: host-1." in refused.output
     )
-    await cluster.follow([disable])
+    await cluster["host-1"].run("sudo systemctl stop raftreg-agent")
+    ended = await cluster["server-1"].run("sudo raftreg maint --disable --node host-1")
+    assert "host-1 is no longer in maintenance.\nhost-1 is down." in ended
+    await cluster["host-1"].run("sudo systemctl start raftreg-agent")
+    await cluster["host-1"].until("sudo raftreg maint", "Nothing is in maintenance")
+    await cluster.follow([enable, disable])
 
     async def reboot(host):
         print(await host.run("sudo raftreg maint --enable --wait 10m"))  # noqa: T201 - captured

@@ -77,6 +77,8 @@ async def maint(
         call.show(shape | {"maintenance": True}, printable(text))
         return 0
     remaining, notes = await (drain.start(reason) if enable else drain.end())
+    if drain.has_ended:  # the catalog has no checks of a stopped host
+        before.setdefault(service, "")
     lines = _result(drain.node, service, before, enable=enable, is_remote=bool(node))
     if remaining:
         lines = [f"{drain.what} is not {'drained' if enable else 'back'} yet:"]
@@ -116,6 +118,7 @@ class _Drain:
         self._now = call.client.clock.monotonic
         self._wait_s, self._end_s = wait_s, self._now() + wait_s
         self._said, self._is_forced = "", is_accepted()
+        self.has_ended = False
 
     async def reasons(self) -> dict[str, str]:
         """Return the reasons of maintenance by the id of the instance; "" is the host itself."""
@@ -178,6 +181,7 @@ class _Drain:
         found = DrainJson(node=self.node, host_alive=True)
         try:
             found = await self._ask("DELETE")
+            self.has_ended = found.phase == "ending"
         except RaftregError as error:
             if not self._is_local or not (
                 transient(error) or isinstance(error, NotFound | Rejected)

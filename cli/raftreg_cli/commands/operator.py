@@ -1,6 +1,7 @@
 """`raftreg operator`: management of the server cluster."""
 
 from collections.abc import Mapping
+from shlex import quote
 from typing import Any
 
 import click
@@ -92,7 +93,8 @@ async def remove(call: Call, server: str) -> None:
     await call.client.operator.remove_peer(server_id=found.id)
     text = (
         f"Removed {found.node} from the cluster. Now stop it, and do not use its data directory "
-        "again."
+        f"again.\nIf it has a token from `init` or `join`, `raftreg forget {quote(found.node)}` "
+        "revokes it."
     )
     call.show({"id": found.id, "name": found.node, "removed": True}, text)
 

@@ -39,7 +39,8 @@ def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]
 def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -> None:
     """Run the agent of this host. It registers and checks services, and serves HTTP and DNS.
 
-    SIGTERM removes the host from the registry. SIGHUP reloads settings and definitions.
+    SIGTERM removes the host from the registry. SIGUSR2 stops the agent for a restart, and keeps its
+    services and locks. SIGHUP reloads settings and definitions.
     """
     raise_descriptor_limit()
     imports.load_server_libraries()

@@ -124,8 +124,8 @@ async def start(
 ) -> None:
     """Start a canary rollout of SUBSET, the new version of SERVICE.
 
-    The instances of SUBSET may start before or after this command. They get only the share of the
-    traffic that the current step gives them.
+    Start the instances of SUBSET after this command. They then get only the share of the current
+    step. Without a rollout, they can get as many calls as the old ones.
     """
     body: dict[str, Any] = {"New": new, "Limits": _limits(limits)}
     if subset is not None:

@@ -23,6 +23,8 @@ _PRIVILEGED: Final = re.compile(
     r"|maint|mesh rotate-root)\b[^`]*`"
     r"( on (?:a|another) server)?"
 )
+_HOST_LOST: Final = "This host has lost its token: run `sudo raftreg join` with a new invitation."
+_SERVER_LOST: Final = "See docs/reference/joined-hosts.md#a-server-that-has-lost-its-token."
 
 
 def token_remedy(
@@ -45,12 +47,10 @@ def token_remedy(
     if not file.is_of_host:
         return _for_person(found, Path(file.token_file).parent)
     grant = f"`sudo raftreg grant {{}} --user {shlex.quote(user_name())}`".format
+    if found is None and file.grant_file():
+        return f"The grant of this user has ended: run {grant('SERVICE')} again."
     if found is None:
-        if file.grant_file():
-            return f"The grant of this user has ended: run {grant('SERVICE')} again."
-        if file.is_of_server:
-            return "See docs/reference/joined-hosts.md#a-server-that-has-lost-its-token."
-        return "This host has lost its token: run `sudo raftreg join` with a new invitation."
+        return _SERVER_LOST if file.is_of_server else _HOST_LOST
     sudo = "with sudo" if file.is_of_server or is_local else "with sudo on a server"
     if file.present_token_file() == file.token_file:
         return "The invitation of this host does not allow that" + (

@@ -111,6 +111,16 @@ def shortages(state: State, wanted: Drain, called: Called) -> Steps[list[Sentenc
     return found
 
 
+def emptied(state: State, drain: Drain) -> Steps[list[Sentence]]:
+    """Describe each service that has no healthy instance while a drain lasts."""
+    found, drains = [], drains_of(state.config)
+    for service in drain.services:
+        if not (yield from _supply(state, Instances(service), drains)).left:
+            text = "{} has no other healthy instance: lookups of it find none.".format
+            found.append(Sentence(text(service), text("A service"), (("service", service),)))
+    return found
+
+
 def _shortage(
     state: State, service: str, wanted: Drain, routes: set[tuple[Place, ...]], away: _Away
 ) -> Steps[str]:

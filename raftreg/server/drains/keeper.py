@@ -260,6 +260,7 @@ class DrainKeeper:
         notes = [each for waits, each in used if not waits]
         if [each.name for each in servers] == [drain.node] and not drain.service_id:
             notes.append(Sentence("It is the only server: nothing is written while it is down."))
+        notes += await finish(guard.emptied(frozen_state(state), drain))
         if not ask.force:
             here = (it for it in drain.services if state.catalog.services_named(drain.node, it))
             remaining += await self._obstacles(replace(drain, services=tuple(here)))

@@ -108,6 +108,17 @@ def test_a_drain_that_its_agent_ignores_gives_its_place_back(make_world, monkeyp
     assert world.request(world.leader(), "PUT", "drain/a2").status == 200
 
 
+def test_a_service_that_is_left_without_an_instance_is_named(make_world):
+    world = with_api(make_world, agents=2, healthy_min=0)
+    named = []
+    for host in ("a1", "a2"):
+        world.json(world.leader(), "PUT", f"drain/{host}")
+        world.run(3)
+        notes = world.json(world.leader(), "GET", f"drain/{host}")["Notes"]
+        named.append(any(each.startswith("api has no other healthy instance") for each in notes))
+    assert named == [False, True]
+
+
 def test_consuls_route_ends_a_drain_and_is_never_refused(make_world):
     world = with_api(make_world, agents=2, healthy_min=1)
     a1, a2 = world.agents.values()
