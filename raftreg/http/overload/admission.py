@@ -43,8 +43,13 @@ ROUTE: Final = "overloaded"
 ORDINARY: Final = 2
 
 #: Starts of the paths that keep hosts alive, and this server in service. They come first, and wait
-#: as long as it takes.
-_VITAL: Final = ("/v1/internal/renew", "/v1/internal/link", "/v1/status/ready")
+#: as long as it takes. All steps of a dial are among them: a refusal would waste its handshake.
+_VITAL: Final = (
+    "/v1/internal/identity",
+    "/v1/internal/link",
+    "/v1/internal/renew",
+    "/v1/status/ready",
+)
 #: Those that come next: they keep sessions, checks and views alive, report a failure, or show
 #: the overload. Other syncs are ordinary: those of a fleet that starts would crowd these out.
 _URGENT: Final = (
@@ -58,7 +63,6 @@ _URGENT: Final = (
     "/v1/agent/self",
     "/v1/internal/datacenter/feed",
     "/v1/internal/datacenter/poll",
-    "/v1/internal/identity",
     f"/v1/internal/node-sync?{FAILURE}",
     "/v1/internal/view",
     "/v1/operator/autopilot/health",

@@ -8,6 +8,7 @@ from structlog.testing import capture_logs
 from raftreg.http.overload import admission
 from raftreg.listening.turns import StepQueue
 from raftreg.runtime.clock import ManualClock
+from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.server import writes
 from tests.http.fastpath_server import serving
 from tests.server.fastpath.test_renewals import RENEW, renewal, request
@@ -23,15 +24,15 @@ FAILURE = request(
 
 
 class Load:
-    """Clients of a server on which each response for a key takes `cost_s`."""
+    """Clients of a server on which each response of some routes takes `cost_s`."""
 
-    def __init__(self, server, cost_s):
+    def __init__(self, server, cost_s, routes=("/v1/kv/{key}",)):
         self.server = server
         self.longest_turn_s = 0.0
         observe = server.server.context.meter.observe
 
         def slowly(route, *rest):
-            server.clock.advance(cost_s if route == "/v1/kv/{key}" else 0)
+            server.clock.advance(cost_s if route in routes else 0)
             observe(route, *rest)
 
         server.server.context.meter.observe = slowly
@@ -80,6 +81,20 @@ async def test_overload_is_refused_while_renewals_and_status_get_through(sent):
         assert admission.REASON.encode() in refused.transport.written
         refused.transport.written.clear()
         assert (await refused.send([sent])).startswith(b"HTTP/1.1 404")
+
+
+@pytest.mark.parametrize("fields", [b"", b"Connection: close\r\n"], ids=["now", "agent of 0.5"])
+async def test_the_question_that_ends_a_dial_is_not_refused(fields):
+    """The agent would close its new link, and the server would pay for another handshake."""
+    question = request(f"GET {IDENTITY_PATH}").replace(b"\r\n", b"\r\n" + fields, 1)
+    async with serving(fast_path=True) as server:
+        load, dials, others = Load(server, 0.02, ("/v1/kv/{key}", IDENTITY_PATH)), [], []
+        for _ in range(150):
+            others += load.send(FAST, 5)
+            dials += load.send(question, 5)
+            await asyncio.sleep(0)
+        assert set(await load.answers(dials)) == {200}
+        assert 429 in await load.answers(others)
 
 
 @pytest.mark.parametrize("sent", [FAST, FRAMEWORK])
