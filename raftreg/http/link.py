@@ -23,6 +23,7 @@ import errno
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final, Protocol, cast
 
 PATH: Final = "/v1/internal/link"
@@ -50,7 +51,7 @@ Factory = Callable[[], asyncio.Protocol]
 
 
 class Turns(Protocol):
-    """Decides when links process the frames that they have received."""
+    """Decides when links process the frames that they have received, and end their streams."""
 
     def is_open(self) -> bool:
         """Return whether a link may do so now."""
@@ -260,14 +261,20 @@ class Link(asyncio.Protocol):
         return protocol
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all streams."""
+        """End all streams. On a server they wait for their turn: a fleet's links end together."""
         self._waiting.clear()
         for _, opened in self._asked.values():
             if not opened.done():
                 opened.set_exception(ConnectionResetError(errno.ECONNRESET, "the link has ended"))
-        for stream in list(self.streams.values()):
-            stream.end(exc)
+        if self._turns is None:
+            self._end_streams(exc)
+        else:
+            self._turns.add(partial(self._end_streams, exc))
         self._on_closed(self)
+
+    def _end_streams(self, error: Exception | None) -> None:
+        for stream in list(self.streams.values()):
+            stream.end(error, at_once=self._turns is not None)
 
 
 class LinkStream(asyncio.Transport):
@@ -361,15 +368,18 @@ class LinkStream(asyncio.Transport):
         if not self._held or self._closing or self._write_paused:
             self.end(None)
 
-    def end(self, error: Exception | None) -> None:
-        """End the stream without a frame, and tell the protocol."""
+    def end(self, error: Exception | None, *, at_once: bool = False) -> None:
+        """End the stream without a frame, and tell the protocol: at once, or in the next turn."""
         if self._ended:
             return
         self._ended = self._closing = True
         self._unsent, self._unsent_bytes = None, 0
         del self._link.streams[self._id]
-        asyncio.get_running_loop().call_soon(self._protocol.connection_lost, error)
-        self._protocol = asyncio.Protocol()  # it may refer to this stream
+        protocol, self._protocol = self._protocol, asyncio.Protocol()  # it may refer to this stream
+        if at_once:
+            protocol.connection_lost(error)
+        else:
+            asyncio.get_running_loop().call_soon(protocol.connection_lost, error)
 
     def _deliver(self, data: bytes) -> None:
         self._consumed_bytes += len(data)

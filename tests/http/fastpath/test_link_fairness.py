@@ -1,4 +1,4 @@
-"""The frames of all links take a limited time in each turn of the loop."""
+"""The frames and the ends of all links take a limited time in each turn of the loop."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from raftreg.http.fastpath.links import LinkTurns
 from raftreg.http.link import OPEN, Link
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.runtime.clock import ManualClock
-from tests.http.test_link import Wire, frame
+from tests.http.test_link import End, Wire, frame
 
 
 class Rig:
@@ -52,3 +52,28 @@ async def test_a_whole_fleet_is_served_in_order_in_short_turns_and_is_a_sign_of_
     assert rig.done == list(range(101))
     assert all(link.transport.reads for link in links)
     assert "agents wait" in rig.signs.reason
+
+
+async def test_the_links_of_a_whole_fleet_end_in_short_turns():
+    rig = Rig()
+
+    class SlowEnd(End):
+        def connection_lost(self, exc):
+            rig.clock.advance(0.004)
+            rig.done.append(exc)
+
+    links = [Link(Wire(), lambda _: None, lambda _: SlowEnd(), rig.turns) for _ in range(100)]
+    for link in links:
+        link.data_received(frame(OPEN, 1))
+    await asyncio.sleep(0)
+    rig.clock.advance(1.0)
+    error = ConnectionResetError()
+    for link in links:
+        link.transport.closed = True
+        link.connection_lost(error)
+    for _ in links:
+        before = len(rig.done)
+        await asyncio.sleep(0)
+        assert len(rig.done) - before <= 3
+    assert rig.done == [error] * 100
+    assert not any(link.streams for link in links)
