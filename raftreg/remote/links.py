@@ -187,6 +187,11 @@ class Links:
         """True above `SMALL_FLEET` hosts. After a restart this is known before the view is."""
         return self.pacer.spread_s > 0
 
+    @property
+    def awaits_first(self) -> bool:
+        """True while there is a dial and no link, so that no request reaches a server."""
+        return bool(self._dials) and not self._open
+
     def is_open(self, url: str) -> bool:
         """Return whether there is a link to a server, even a stalled one."""
         return url in self._open
@@ -343,9 +348,12 @@ class Links:
             session=None,
             tunnel=None if link is None else _OneLink(link),
         )
-        request = Request(method="GET", path=IDENTITY_PATH, body_bytes_max=_IDENTITY_BYTES_MAX)
+        # Idempotent, or it would have `Connection: close` and miss the server's fast path.
+        request = Request(
+            method="GET", path=IDENTITY_PATH, idempotent=True, body_bytes_max=_IDENTITY_BYTES_MAX
+        )
         try:
-            response = await http.send(url, request)  # not idempotent, so no connection stays open
+            response = await http.send(url, request)
             if response.status in _WITHOUT_IDENTITY:
                 return
             if response.status != HTTPStatus.OK:
@@ -353,6 +361,8 @@ class Links:
             identity: Identity = response.json(Identity)
         except RaftregError as error:  # the requests that wait for this dial have had no effect
             raise ConnectionRefusedError(error.message.removeprefix(f"{url}: ")) from None
+        finally:
+            await http.close()
         if not self.admits(url, identity):
             whose = "another cluster" if identity.cluster else "no cluster yet"
             raise ConnectionRefusedError(f"the server belongs to {whose}")

@@ -119,6 +119,7 @@ class ServerFinder:
         self._links_changed = False
         links.on_change, links.is_current = self._follow_links, self._is_current
         links.hears_leader, links.admits = lambda: view.is_current, self._admits
+        view.awaits_link = lambda: links.awaits_first
         self._in_contact = in_contact
         self._tls = tls
         self._path = None if data_dir is None else data_dir / FILE_NAME

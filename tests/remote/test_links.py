@@ -11,6 +11,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.tls import client_tls
 from raftreg.config import HttpLimits
 from raftreg.errors import RaftregError, Unreachable
+from raftreg.http.fastpath import connection
 from raftreg.http.link import PATH as LINK_PATH
 from raftreg.model import Status
 from raftreg.remote import links as module
@@ -103,6 +104,22 @@ async def test_an_agent_needs_one_connection_for_everything():
 
 
 @pytest.mark.usefixtures("patient")
+async def test_a_dial_stays_on_the_fast_path_of_the_server_and_leaves_no_stream(monkeypatch):
+    slow = []
+    async with registry() as found, linked(found.address) as (_, links, _):
+        url, listener = f"http://{found.address}", found.server._http
+        pass_on = connection._pass_on
+        monkeypatch.setattr(
+            connection, "_pass_on", lambda to, data: (slow.append(data), pass_on(to, data))
+        )
+        links.dial(url)
+        await eventually(lambda: url in links)
+        assert len(listener.links) == 1
+        assert not links.streams(url)
+    assert not [data for data in slow if IDENTITY_PATH.encode() in data]
+
+
+@pytest.mark.usefixtures("patient")
 async def test_a_server_without_links_gets_plain_connections_and_is_not_asked_each_time():
     async with (
         registry(http=HttpLimits(fast_path=False)) as found,
@@ -121,9 +138,11 @@ async def test_a_dial_outlives_the_requests_that_give_up():
         while not network.flows:
             with pytest.raises(RaftregError):
                 await client.request("GET", LEADER, deadline_s=0.05)
+        assert links.awaits_first
         network.flows[0].set()
         await eventually(lambda: f"http://{found.address}" in links)
         assert links.dials_total == 1
+        assert not links.awaits_first
 
 
 @pytest.mark.usefixtures("patient")

@@ -145,6 +145,8 @@ class CatalogView:
         is_complete: False if the next stream must bring the whole content: a frame was half
             applied, or the view was saved by a version before 0.5 and lacks entries.
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
+        awaits_link: Returns whether requests wait for a first link. A failure then costs no server
+            anything, so the wait after it does not grow.
     """
 
     _new_catalog: type[Catalog] = PackedCatalog
@@ -163,6 +165,7 @@ class CatalogView:
         self.servers_from = ""
         self.resets_total = 0
         self.refusal = ""
+        self.awaits_link: Callable[[], bool] = lambda: False
         self._on_access: list[Callable[[], None]] = []
         self._client = client
         self._clock = clock
@@ -250,7 +253,8 @@ class CatalogView:
                 await self._follow()
             except RaftregError as error:
                 failures = 0 if self.address else failures + 1
-                spread_s = self._spread_s(OPENS_PER_S) * min(max(failures, 1), SPREAD_FACTOR_MAX)
+                factor = 1 if self.awaits_link() else min(max(failures, 1), SPREAD_FACTOR_MAX)
+                spread_s = self._spread_s(OPENS_PER_S) * factor
                 if self.address or failures == 1:
                     log.info("view_disconnected", server=self.address, error=error.message)
                 self.address = ""

@@ -105,14 +105,19 @@ async def test_a_large_fleet_spreads_its_probes_and_makes_none_in_a_short_electi
     assert max(counts) < len(views) / 3
 
 
-async def test_a_large_fleet_spreads_its_requests_for_streams(monkeypatch) -> None:
+@pytest.mark.parametrize("awaits_link", [False, True])
+async def test_a_large_fleet_spreads_its_requests_for_streams(monkeypatch, awaits_link) -> None:
     client = Mock(stream=Mock(side_effect=ConnectionLost("no answer")))
     view = CatalogView(client, ManualClock(), Random(1))
     view.catalog.nodes = dict.fromkeys(map(str, range(10_000)), Mock())
+    view.awaits_link = lambda: awaits_link
     sleep = AsyncMock(side_effect=[None] * 50 + [asyncio.CancelledError])
     monkeypatch.setattr("raftreg.remote.view.catalog_view.asyncio", Mock(sleep=sleep))
     with pytest.raises(asyncio.CancelledError):
         await view.run()
     waits_s = [call.args[0] for call in sleep.call_args_list]
-    assert waits_s[0] < 2 + BACKOFF.max_s < 6 < max(waits_s) < 8 + BACKOFF.max_s
+    if awaits_link:  # the attempts reach no server
+        assert 2 < max(waits_s) < 2 + BACKOFF.max_s
+    else:
+        assert waits_s[0] < 2 + BACKOFF.max_s < 6 < max(waits_s) < 8 + BACKOFF.max_s
     assert client.stream.call_args.kwargs["repeat_s"] == AT_ONCE_S
