@@ -21,6 +21,7 @@ import structlog
 from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
+from raftreg.client.retry import Backoff
 from raftreg.core.drains import DrainOrders
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
@@ -44,6 +45,8 @@ HEDGES: Final = 8
 _NO_REQUEST_ID: Final = {REQUEST_ID_HEADER: ""}
 #: Shortest pause between two renewals, as a share of `renew_s`.
 _PAUSE_SHARE_MIN: Final = 0.05
+#: Pauses after failures in a large fleet, as multiples of `renew_s`.
+_BACKOFF: Final = Backoff(first_s=4.0, max_s=8.0)
 #: Longest time by which the extension of the lease delays a restart.
 EXTEND_DEADLINE_S: Final = 5.0
 
@@ -66,6 +69,10 @@ class RenewalPace:
     A start or an outage brings agents into phase. So the pause after the next timely renewal is
     shortened at random.
 
+    In a large fleet, the pauses grow from the second failure in a row, when the lease has ended or
+    is held anyway. A failed renewal costs a server more than a timely one, so the retries alone
+    would keep it overloaded. A slow renewal that succeeds keeps the usual pace, and so the lease.
+
     Args:
         renew_s: Seconds from the start of a renewal to the start of the next one.
         attempt_s: Usual time limit for one server.
@@ -81,11 +88,15 @@ class RenewalPace:
         self._attempt_s = attempt_s
         self._rng = rng
         self._in_phase = True
+        self._failures = 0
 
-    def pause_s(self, spent_s: float, *, failed: bool) -> float:
+    def pause_s(self, spent_s: float, *, failed: bool, is_in_large_fleet: bool = False) -> float:
         """Return the seconds to wait after a renewal that took `spent_s`."""
         self.is_slow = failed or (self.is_slow and spent_s >= self._attempt_s)
+        self._failures = self._failures + 1 if failed else 0
         pause_s = self._renew_s - spent_s
+        if is_in_large_fleet and self._failures > 1:
+            pause_s = self._renew_s * _BACKOFF.delay_s(self._failures - 2, self._rng)
         if failed or pause_s <= 0:
             self._in_phase = True
         elif self._in_phase:
@@ -195,7 +206,9 @@ class LeaseKeeper:
             except RaftregError as error:
                 self._failed(error)
             spent_s = self._clock.monotonic() - started_s
-            pause_s = self._pace.pause_s(spent_s, failed=self.failing)
+            pause_s = self._pace.pause_s(
+                spent_s, failed=self.failing, is_in_large_fleet=self._is_in_large_fleet()
+            )
             if self._chaos is not None and self._chaos.has_orders:
                 pause_s = min(pause_s, RENEW_S_MAX)
             with contextlib.suppress(TimeoutError):

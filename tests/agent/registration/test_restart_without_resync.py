@@ -106,6 +106,18 @@ def test_agents_do_not_stay_in_phase(spent_s: float, failed: bool) -> None:
         assert max(pace.pause_s(spent_s, failed=failed) for pace in paces) <= 1.0
 
 
+def test_a_large_fleet_backs_off_only_while_its_renewals_keep_failing() -> None:
+    paces = [RenewalPace(1.0, 0.75, Random(seed)) for seed in range(200)]
+
+    def longest_s(*, failed: bool, large: bool = True) -> int:
+        return round(max(it.pause_s(2.25, failed=failed, is_in_large_fleet=large) for it in paces))
+
+    for _ in range(2):
+        assert [longest_s(failed=True) for _ in range(4)] == [0, 4, 8, 8]
+        assert longest_s(failed=True, large=False) == 0
+        assert [longest_s(failed=False) for _ in range(3)] == [0, 0, 0]
+
+
 async def test_changed_registrations_are_synced(tmp_path: Path) -> None:
     async with registry() as found:
         async with renewing(found, tmp_path):
