@@ -61,7 +61,7 @@ def audit(event, arguments):
 
 class Finder:
     def find_spec(name, *_):
-        if not name.startswith("grpc_"):  # grpcio looks for its optional plugins
+        if not name.startswith(("grpc_", "bcrypt")):  # optional for grpcio and cryptography
             note(name)
 
 sys.addaudithook(audit)
