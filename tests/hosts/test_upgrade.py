@@ -75,7 +75,7 @@ async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load,
 
 
 async def test_a_cluster_that_was_set_up_by_hand_is_upgraded(cluster, load, tmp_path):
-    """It has what this version refuses. The operator skips step 2 on two hosts."""
+    """The cluster has settings that 0.6 refuses. The operator skips step 2 on two hosts."""
     software.earlier_release(LATEST, cluster.rig.shared / "release")
     hosts = await asyncio.gather(*map(cluster.add, SERVERS + AGENTS))
     await software.install(hosts, by_hand.INSTALL, tmp_path / "release.tar")
