@@ -30,6 +30,8 @@ _STARTED_S_MAX: Final = 15.0
 _SNAPSHOT_S_MAX: Final = 20.0
 _LINE_CHARS_MAX: Final = 400
 _SEED_BITS: Final = 48
+_FILLER: Final = "/v1/kv/jepsen-disk-fault"
+_FILLER_CHARS: Final = 200_000  #: enough to make files grow
 
 
 def disk_of(host: Host) -> DiskControl:
@@ -93,6 +95,8 @@ class _Failing(Fault):
             self._before[host.name] = await disk.counts()
             self._said[host.name] = operators.LogTail(host)
             done[host.name] = await self._set(disk, rng)
+        # A workload may write nothing meanwhile, and the fault would meet no call.
+        await environment.ask(rng.choice(environment.servers), _FILLER, "PUT", "x" * _FILLER_CHARS)
         return done
 
     async def heal(self, environment: Environment) -> Evidence:
