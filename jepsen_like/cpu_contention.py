@@ -11,7 +11,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from jepsen_like.environment.api import Environment
+from jepsen_like.history import NEMESIS, Event
 from jepsen_like.recorder import Recorder
 
 BUSY: Final = "busy"
@@ -71,6 +74,20 @@ class CpuContention:
         self._calm = 0 if late else self._calm + 1
         if self._calm == _CALM_CHECKS:
             self._recorder.note(FREE)
+
+
+def as_fault(event: Event) -> Event:
+    """Turn the notes of a shortage into the start and stop of a fault; return others unchanged.
+
+    A shortage is noted after the processes have run again. It began in the measured interval, or
+    at the end of the one before.
+    """
+    if event.process == NEMESIS and event.f == BUSY:
+        began_ns = event.time_ns - int((event.value["of_s"] + _INTERVAL_S) * _NS)
+        return replace(event, f=f"start-{BUSY}", time_ns=began_ns)
+    if event.process == NEMESIS and event.f == FREE:
+        return replace(event, f=f"stop-{BUSY}")
+    return event
 
 
 def _waited(pids: Iterable[int]) -> dict[int, int]:

@@ -6,14 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
 from jepsen_like.checkers.liveness import LIVENESS, check_liveness
 from jepsen_like.checkers.problems import PROBLEMS, check_problems
 from jepsen_like.checkers.progress import PROGRESS, check_progress, lasting_faults
 from jepsen_like.checkers.resources import check_resources
 from jepsen_like.checkers.verdict import Anomaly, Checker, Valid, Verdict
-from jepsen_like.cpu_contention import BUSY, FREE
+from jepsen_like.cpu_contention import BUSY, as_fault
 from jepsen_like.environment.api import CLONE
 from jepsen_like.environment.hosts import NO_END
 from jepsen_like.folder import FaultCount, Folder, Injection, Results, Run
@@ -161,14 +159,7 @@ def _excused(verdict: Verdict, checker: Checker, events: Sequence[Event]) -> Ver
     """
     if not any(_notes(events, BUSY)):
         return verdict
-    names = {BUSY: f"start-{BUSY}", FREE: f"stop-{BUSY}"}
-    faults = [
-        msgspec.structs.replace(event, f=names.get(event.f, event.f))
-        if event.process == NEMESIS
-        else event
-        for event in events
-    ]
-    if checker(faults).valid is Valid.FALSE:
+    if checker([as_fault(event) for event in events]).valid is Valid.FALSE:
         return verdict
     first = verdict.anomalies[0].message if verdict.anomalies else "an anomaly"
     why = f"processes waited for a processor, which may be why {first}"

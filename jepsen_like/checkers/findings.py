@@ -159,6 +159,7 @@ class Faults:
         for event in events:
             if event.process == NEMESIS:
                 self._note(event, open_faults)
+        self.all.sort(key=lambda fault: fault.start_ns)  # "busy" starts before its event
         self._ends = self._longest_ends()
 
     def _note(self, event: Event, open_faults: dict[str, Fault]) -> None:

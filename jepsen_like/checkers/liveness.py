@@ -34,8 +34,6 @@ _COMMIT_S: Final = 1.0
 MARGIN_S: Final = LEASE_S + _COMMIT_S
 #: Time for an agent's process to start. The nemesis does not wait for that.
 START_S: Final = 5.0
-#: A lack of processors is noted only after the processes have run again.
-_BUSY_NOTED_S: Final = 2.0
 #: Faults that hinder every host. Servers that have moved can't be found until DNS follows.
 _EVERYWHERE: Final = frozenset({"loss", "bandwidth", "move-servers", "busy"})
 _NS: Final = 1_000_000_000
@@ -107,7 +105,7 @@ def _message(host: str, note: Event, reading: Reading, faults: Sequence[Fault]) 
 def _hindrances(faults: Sequence[Fault], host: str) -> Iterator[tuple[float, float]]:
     """Yield begin and end, in ns, of the periods in which a host may have been unable to renew."""
     for fault in faults:
-        start_ns = fault.start_ns - (_BUSY_NOTED_S * _NS if fault.name == "busy" else 0)
+        start_ns = fault.start_ns
         end_ns = math.inf if fault.end_ns is None else fault.end_ns
         facts: dict[str, Any] = {}
         for more in fault.facts:

@@ -40,16 +40,19 @@ def test_contention_is_noted_until_it_ends(tmp_path: Path) -> None:
     assert events == [(BUSY, 3), (FREE, 10)]
 
 
-def _decided(path: Path, method: str, executed: int, *, busy: bool) -> Valid:
+def _decided(path, method, executed, *, busy, noted_late=False) -> Valid:
     """About a call without an answer."""
     script = Script()
     script.nemesis("ready", {"after_s": 0.1})
     call = {"call": 1, "to": "api", "method": "GET", "answer": 10}
     answer = {"call": 1, "by": API, "version": "v1", "bytes": 10, "intact": True}
     script.ok("call", call, answer, node="shop@a1")
-    if busy:
+    if busy and not noted_late:
         script.nemesis(BUSY, {"waited_s": {"n1": 0.9}, "of_s": 1.0})
     script.begin("call", {**call, "call": 2, "method": method}, node="shop@a1").fail()
+    if busy and noted_late:
+        script.at(script.events[-1].time_ns / S + 3)
+        script.nemesis(BUSY, {"waited_s": {"harness": 3.0}, "of_s": 4.0})
     script.ok("executed", None, [(1, ""), *[(2, "")] * executed], node=API)
     folder = Folder(path)
     folder.make()
@@ -61,6 +64,11 @@ def test_late_calls_on_a_busy_machine_are_unknown(tmp_path: Path) -> None:
     """A call that fails without a reason is an anomaly on an idle machine only."""
     assert _decided(tmp_path / "free", "GET", 0, busy=False) is Valid.FALSE
     assert _decided(tmp_path / "busy", "GET", 0, busy=True) is Valid.UNKNOWN
+
+
+def test_a_shortage_counts_from_before_its_note(tmp_path: Path) -> None:
+    """The harness notes it only when it runs again, which is after the call has failed."""
+    assert _decided(tmp_path / "run", "GET", 0, busy=True, noted_late=True) is Valid.UNKNOWN
 
 
 def test_a_repeated_post_is_always_an_anomaly(tmp_path: Path) -> None:
