@@ -10,11 +10,14 @@ know what its predecessor saw.
 | mass silence of up to half the fleet, or a large fleet's server is overloaded | `SHORT_S` late |
 | of more than half, or a server is not well, or silent hosts return | `LONG_S` late, and paced |
 
+The long delay also has the time in which a large fleet reconnects, so that a partition of `LONG_S`
+costs no host in a fleet of any size.
+
 Each delay outlasts its reason by `AFTER_S`. A server that is not well and hosts that return also
 prolong a hold for the last silent hosts, up to `LONG_S` after the mass silence.
 
 The delay counts from the end of each lease, so no sequence of reasons keeps a silent host for
-longer than `LONG_S` and the time in which the pace gets through the fleet. See ADR 28.
+longer than the long delay and the time in which the pace gets through the fleet. See ADR 28.
 """
 
 import math
@@ -29,7 +32,9 @@ MASS_SHARE: Final = 0.15
 SHORT_S: Final = 3.0
 LONG_S: Final = 60.0
 AFTER_S: Final = 3.0
-#: Share of the fleet that may expire in a second after `LONG_S`.
+#: Hosts beyond `SMALL_FLEET` that reconnect in a second; three slow servers manage about 280.
+RECONNECTS_PER_S: Final = 200
+#: Share of the fleet that may expire in a second after the long delay.
 PACE_PER_S: Final = 0.02
 #: Hosts return if this share of the silent ones does. A few unsteady hosts are not enough.
 RETURNING_SHARE: Final = 0.01
@@ -87,8 +92,9 @@ class Hold:
         self._returned += census.returned
         if now_s - self._mass_s < LONG_S and (reason := self._long_reason(census)):
             self._long_s, self._returned, self.reason = now_s, 0, reason
+        self._hosts = max(self._hosts, census.hosts)
         if now_s - self._long_s < AFTER_S:
-            self.delay_s = LONG_S
+            self.delay_s = LONG_S + max(self._hosts - SMALL_FLEET, 0) / RECONNECTS_PER_S
         elif now_s - self._mass_s < AFTER_S:
             self.delay_s, self.reason = SHORT_S, "many hosts are silent"
         elif census.overload and census.hosts > SMALL_FLEET and (census.silent or self.delay_s):
@@ -96,7 +102,6 @@ class Hold:
         else:
             self._end()
             return
-        self._hosts = max(self._hosts, census.hosts)
         per_s = PACE_PER_S * self._hosts
         # Unused allowance is kept for a second, and parts of a host add up.
         self._allowance = min(self._allowance + per_s * (now_s - self._observed_s), per_s + 1)
@@ -104,7 +109,7 @@ class Hold:
 
     def allowed(self, wanted: int) -> int:
         """Return how many of `wanted` expiries the pace allows now."""
-        return min(wanted, int(self._allowance)) if self.delay_s == LONG_S else wanted
+        return min(wanted, int(self._allowance)) if self.delay_s >= LONG_S else wanted
 
     def spend(self, expired: int) -> None:
         """Count expiries against the pace."""

@@ -66,10 +66,10 @@ class Fleet:
         (Census(hosts=1_000, silent=150), SHORT_S),
         (Census(hosts=20, silent=10), SHORT_S),
         (Census(hosts=1_000, silent=500, returned=4), SHORT_S),
-        (Census(hosts=1_000, silent=500, returned=5), LONG_S),
-        (Census(hosts=1_000, silent=501), LONG_S),
-        (Census(hosts=1_000, silent=150, overload=LATE), LONG_S),
-        (Census(hosts=1_000, silent=10, new_leader=True), LONG_S),
+        (Census(hosts=1_000, silent=500, returned=5), LONG_S + 2.5),
+        (Census(hosts=1_000, silent=501), LONG_S + 2.5),
+        (Census(hosts=1_000, silent=150, overload=LATE), LONG_S + 2.5),
+        (Census(hosts=1_000, silent=10, new_leader=True), LONG_S + 2.5),
     ],
 )
 def test_the_table(census: Census, delay_s: float) -> None:
@@ -120,6 +120,14 @@ def test_hosts_that_return_slowly_are_all_awaited(silent: int) -> None:
     for left in range(silent, -1, -4):
         fleet.run(1, range(left, 200))
     fleet.run(10, range(200))
+    assert (fleet.expired_s, fleet.hold.delay_s) == ({}, 0)
+
+
+def test_a_large_fleet_has_time_to_reconnect_after_a_cut_of_a_minute() -> None:
+    fleet = Fleet(2_000)
+    fleet.run(LONG_S, ())
+    for back in range(250, 2_001, 250):
+        fleet.run(1, range(back))
     assert (fleet.expired_s, fleet.hold.delay_s) == ({}, 0)
 
 
