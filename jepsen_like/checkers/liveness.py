@@ -105,16 +105,15 @@ def _message(host: str, note: Event, reading: Reading, faults: Sequence[Fault]) 
 def _hindrances(faults: Sequence[Fault], host: str) -> Iterator[tuple[float, float]]:
     """Yield begin and end, in ns, of the periods in which a host may have been unable to renew."""
     for fault in faults:
-        start_ns = fault.start_ns
         end_ns = math.inf if fault.end_ns is None else fault.end_ns
         facts: dict[str, Any] = {}
         for more in fault.facts:
             facts |= more or {}
         if host in facts.get("killed", ()) or host == facts.get("restarted"):
-            yield start_ns, end_ns + START_S * _NS
+            yield fault.start_ns, end_ns + START_S * _NS
         elif (
             fault.name in _EVERYWHERE
             or host == facts.get("paused")
             or any(host in side for side in facts.get("sides", ()))
         ):
-            yield start_ns, end_ns
+            yield fault.start_ns, end_ns

@@ -11,7 +11,7 @@ know what its predecessor saw.
 | of more than half, or a server is not well, or silent hosts return | `LONG_S` late, and paced |
 
 The long delay also has the time in which a large fleet reconnects, so that a partition of `LONG_S`
-costs no host in a fleet of any size.
+costs no host there either.
 
 Each delay outlasts its reason by `AFTER_S`. A server that is not well and hosts that return also
 prolong a hold for the last silent hosts, up to `LONG_S` after the mass silence.
