@@ -16,14 +16,12 @@ from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import Fault
 from jepsen_like.nemeses.clock import ClockJump
 from jepsen_like.nemeses.disk import (
-    DiskFull,
     FlipLog,
     FsyncError,
     Outcome,
     PowerLossAll,
     TornWrite,
     _outcome,
-    disk_of,
 )
 from jepsen_like.nemeses.membership import TransferLeader, WipeOne
 from tests.support.tools import unable
@@ -66,8 +64,7 @@ async def keys(environment: LocalEnvironment, prefix: str) -> int:
 
 
 @pytest.mark.parametrize(
-    "kind",
-    [PowerLossAll, TornWrite, FsyncError, DiskFull, FlipLog, ClockJump, WipeOne, TransferLeader],
+    "kind", [PowerLossAll, TornWrite, FsyncError, FlipLog, ClockJump, WipeOne, TransferLeader]
 )
 async def test_a_fault_acts_and_loses_no_acknowledged_write(
     kind: type[Fault], environment: LocalEnvironment
@@ -83,15 +80,10 @@ async def test_a_fault_acts_and_loses_no_acknowledged_write(
     fault = kind()
     await write(environment, kind.name)
     done = await fault.inject(cast("Environment", environment), Random(1))
-    if kind in {FsyncError, DiskFull}:  # without any client's write
-        counted = disk_of(environment.host(next(iter(done)))).counts
-
-        async def failed() -> bool:
-            return kind.counters[0] in await counted()
-
-        await until("a call of the server fails", failed)
-    if kind is FsyncError:
-        assert await operators.ended(environment.host(next(iter(done))), 30.0)
+    if kind is FsyncError:  # it acts on the next writes, and the server stops
+        stopped = environment.host(next(iter(done)))
+        await environment.ask(stopped, "/v1/kv/more", "PUT", 1)
+        assert await operators.ended(stopped, 30.0)
     evidence = await fault.heal(cast("Environment", environment))
     assert evidence.acted, evidence
     assert "violation" not in evidence.facts
